@@ -183,6 +183,12 @@ impl Lane {
         !self.videos.is_empty()
     }
 
+    /// The bytes of the messages that leave ahead of video, which are mostly speech. A partly written one counts whole.
+    #[inline]
+    pub fn bytes_ahead_of_video(&self) -> usize {
+        self.cost - self.frames.len() * size_of::<QueuedFrame>()
+    }
+
     /// The unwritten bytes of each frame, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         self.messages().enumerate().map(|(at, message)| match at {

@@ -19,6 +19,11 @@ pub(crate) fn mono_ms(at: Instant) -> u64 {
     at.saturating_duration_since(*START).as_millis() as u64
 }
 
+/// The instant at which so many monotonic milliseconds begin.
+pub(crate) fn instant(mono_ms: u64) -> Instant {
+    *START + Duration::from_millis(mono_ms)
+}
+
 /// The engine's time for a turn that begins at `at`. The wall clock is read anew each time, so that clock changes (and
 /// libfaketime) take effect.
 pub(crate) fn now(at: Instant) -> Now {

@@ -6,6 +6,7 @@
 use super::causes;
 use super::connections::ConnectionKey;
 use super::ecn::EcnFallback;
+use super::gate::Gate;
 use super::listener::QuicListener;
 use super::output::Output;
 use super::qlog::Trace;
@@ -249,26 +250,47 @@ impl QuicConnection {
     pub(super) fn handle(&mut self, event: ConnectionEvent) {
         let address = self.quic.remote_address();
         let round_trip = self.quic.rtt();
-        let ((), seen) = hooks::observe(|| match &self.trace {
+        let is_window_wanted = self
+            .output
+            .gate
+            .as_deref()
+            .is_some_and(Gate::does_video_wait_for_model);
+        let handle = || match &self.trace {
             Some(trace) => trace.handle_event(&mut self.quic, event),
             None => self.quic.handle_event(event),
-        });
+        };
+        let ((), seen) = hooks::observe(|| hooks::with_window_wanted(is_window_wanted, handle));
 
         if let Some(probes) = &mut self.probes {
             probes.receive(seen.has_acknowledged);
         }
         if let Some(gate) = &mut self.output.gate {
-            gate.receive(seen);
+            gate.receive(seen, round_trip, self.quic.rtt());
         }
         self.is_address_proven |= seen.acknowledged.is_some();
         if self.quic.remote_address() != address && self.config.tuning.is_for_calls() {
             self.round_trip_before_move = Some(round_trip);
             self.is_address_proven = false;
             self.repeats = None;
+            if let Some(gate) = &mut self.output.gate {
+                gate.elastic.forget_path();
+            }
         }
 
         self.has_received = true;
         self.due.writable |= self.output.has_backlog();
+    }
+
+    /// Runs the library's timers that are due. [`Self::poll`] must follow.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.quic.handle_timeout(now);
+
+        let resume_ms = self
+            .output
+            .gate
+            .as_ref()
+            .and_then(|gate| gate.elastic.resume_ms());
+        self.due.writable |= resume_ms.is_some_and(|at_ms| at_ms <= clock::mono_ms(now));
     }
 
     /// Puts the next packets to send into `buffer`: at most `segments` new ones, or else the copy of an earlier send.
@@ -302,10 +324,14 @@ impl QuicConnection {
         }
     }
 
-    /// [Suspends](Repeats::suspend) the repeating of packets.
-    pub(super) fn suspend_repeats(&mut self, now: Instant) {
+    /// Notes that the shard is saturated. What it drops or delays then says nothing about the path, so this suspends the
+    /// repeating of packets and the model of the path, which would also add to its load.
+    pub(super) fn note_saturation(&mut self, now: Instant) {
         if let Some(repeats) = &mut self.repeats {
             repeats.suspend(now);
+        }
+        if let Some(gate) = &mut self.output.gate {
+            gate.elastic.suspend(clock::mono_ms(now));
         }
     }
 

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`datagrams`] | Datagrams wait here, and are handed over about a packet at a time. |
 //! | [`allowances`] | From the first MEDIA frame on, streams hand over only what the path carries in a short time. |
+//! | [`elastic`], [`path_model`] | Video and downloads hand over only what keeps the queue in the network short. |
 //! | [`silence`] | After a probe timeout, nothing is handed over until the peer acknowledges a packet. |
 //! | [`slow_path`] | On a very slow path, the congestion window is capped, unless there is video. |
 //! | [`video`] | A connection carries video from its first marked frame until long after its last. |
@@ -14,6 +15,8 @@
 
 mod allowances;
 mod datagrams;
+mod elastic;
+mod path_model;
 mod silence;
 mod slow_path;
 mod video;
@@ -21,6 +24,7 @@ mod video;
 pub(super) use allowances::Class;
 
 use super::quinn_internals::hooks::{Observed, observe, with_window_max};
+use super::quinn_internals::round_trip::Acknowledgement;
 use super::repeats::Call;
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
@@ -29,12 +33,35 @@ use bytes::Bytes;
 use datagrams::Datagrams;
 use drover_engine::core::outbox::Outbox;
 use drover_media::{Drops, Lane, Reason, Unconfirmed};
+use elastic::Elastic;
 use quinn_proto::{Connection, PathStats, Transmit};
 use silence::Silence;
 use slow_path::SlowPath;
 use std::mem;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use video::Video;
+
+/// What a stream may pass to quinn-proto now.
+#[derive(Clone, Copy)]
+pub(super) struct Allowance {
+    /// The bytes of any kind.
+    pub(super) bytes: usize,
+    /// The bytes of [`elastic`] output, which are never more.
+    pub(super) elastic_bytes: usize,
+}
+
+impl Allowance {
+    /// The allowance of a connection without a gate.
+    pub(super) const UNLIMITED: Self = Self {
+        bytes: usize::MAX,
+        elastic_bytes: usize::MAX,
+    };
+
+    /// The bytes that may be taken from a queue that begins with `urgent_bytes`, and goes on with elastic output.
+    pub(super) fn behind(self, urgent_bytes: usize) -> usize {
+        self.elastic_bytes.max(urgent_bytes).min(self.bytes)
+    }
+}
 
 /// Limits how much of a QUIC connection's output is passed to quinn-proto at a time, and queues its datagrams until
 /// then. A connection gets a gate with its first datagram or MEDIA frame.
@@ -44,6 +71,7 @@ pub(super) struct Gate {
     /// The datagrams that were dropped since the last [`Self::push`].
     shed_datagrams: Drops,
     allowances: Allowances,
+    pub(super) elastic: Elastic,
     silence: Silence,
     slow_path: SlowPath,
     video: Video,
@@ -56,13 +84,15 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(quic: &mut Connection, now_ms: u64) -> Box<Self> {
+    /// A gate for a connection that gets a model of its path in a call if `models_path` is set.
+    pub(super) fn new(quic: &mut Connection, models_path: bool, now_ms: u64) -> Box<Self> {
         let stats = quic.stats();
         Box::new(Self {
             limit: UnsentLimit::new(now_ms),
             datagrams: Datagrams::new(quic.datagrams().send_buffer_space()),
             shed_datagrams: Drops::NONE,
             allowances: Allowances::unlimited(),
+            elastic: Elastic::new(models_path),
             silence: Silence::new(&stats),
             slow_path: SlowPath::default(),
             video: Video::default(),
@@ -81,6 +111,7 @@ impl Gate {
     /// Undoes `limit_streams`, so that the streams may pass all their data to quinn-proto at once.
     pub(super) fn release_streams(&mut self) {
         self.allowances.release();
+        self.elastic = Elastic::new(false);
         self.limit.unconfirmed = Unconfirmed::default();
     }
 
@@ -115,6 +146,11 @@ impl Gate {
         self.slow_path.lift_cap();
     }
 
+    /// Whether video waits while the model applies. The congestion window is then not in full use, though it could be.
+    pub(super) fn does_video_wait_for_model(&self) -> bool {
+        self.video.is_queued() && self.elastic.has_model()
+    }
+
     /// The call that the connection receives at this time, if any.
     pub(super) fn call(&self, now_ms: u64) -> Option<Call> {
         if self.video.is_running(now_ms) {
@@ -131,7 +167,7 @@ impl Gate {
 
     /// Whether some class of streams has used up its allowance, so that its streams may be waiting for a new one.
     pub(super) fn is_spent(&self) -> bool {
-        self.allowances.is_spent_from(Class::Media)
+        self.allowances.is_spent_from(Class::Media) || self.elastic.is_holding()
     }
 
     /// Whether output is held back until the peer acknowledges something. An incoming acknowledgement must then be
@@ -157,19 +193,25 @@ impl Gate {
         }
     }
 
-    /// When the frames that a pause holds back must leave, even if no further frame comes.
-    pub(super) fn pause_due_ms(&self) -> Option<u64> {
-        self.limit.unconfirmed.pause_due_ms()
+    /// When output that a pause or the model holds back must leave, even if no further frame or packet comes.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        let pause_due_ms = self.limit.unconfirmed.pause_due_ms();
+        pause_due_ms.into_iter().chain(self.elastic.resume_ms()).min()
     }
 
     /// The bytes that streams of this class may pass to quinn-proto now.
-    pub(super) fn allowance(&self, class: Class) -> usize {
-        self.allowances.of(class, &self.limit.unconfirmed)
+    pub(super) fn allowance(&self, class: Class) -> Allowance {
+        let bytes = self.allowances.of(class, &self.limit.unconfirmed);
+        Allowance {
+            bytes,
+            elastic_bytes: bytes.min(self.elastic.allowance()),
+        }
     }
 
     /// Notes that a stream of this class has passed bytes to quinn-proto.
     pub(super) fn spend(&mut self, class: Class, bytes: usize) {
         self.allowances.spend(class, bytes, &mut self.limit);
+        self.elastic.spend(bytes);
     }
 
     /// Whether streams that had to wait may write again, since the last call.
@@ -249,20 +291,24 @@ impl Gate {
         }
 
         self.ask_for_confirmation(quic, now_ms);
+        self.elastic.refresh(quic, now_ms);
         shed
     }
 
-    /// Notes a write of `bytes` to the streams. `did_groups_wait` says whether a group's stream had output before it.
+    /// Notes a write of `bytes` to the streams. `did_groups_wait` says whether a group's stream had output before it, and
+    /// `do_stored_wait` whether any stream still has stored messages.
     pub(super) fn after_write(
         &mut self,
         outbox: &Outbox,
         queue: Option<&Lane>,
         bytes: usize,
         did_groups_wait: bool,
+        do_stored_wait: bool,
         now_ms: u64,
     ) {
         self.video
             .set_queued(outbox.has_video() || queue.is_some_and(Lane::has_video));
+        self.elastic.set_waiting(do_stored_wait || self.video.is_queued());
         if did_groups_wait || self.limit.had_durable() {
             self.limit.wrote_durable(bytes, now_ms);
         }
@@ -274,10 +320,14 @@ impl Gate {
         self.silence.begin();
     }
 
-    /// Updates the gate with what a received packet has acknowledged.
-    pub(super) fn receive(&mut self, seen: Observed) {
+    /// Updates the gate with what a received packet has acknowledged, and the smoothed round trips before and after it.
+    pub(super) fn receive(&mut self, seen: Observed, round_trip_before: Duration, round_trip: Duration) {
         if seen.has_acknowledged {
             self.silence.end();
+        }
+        if let Some(acknowledgement) = Acknowledgement::of(seen, round_trip_before, round_trip) {
+            self.elastic
+                .note_acknowledgement(acknowledgement, self.video.is_carried());
         }
 
         let unconfirmed = &mut self.limit.unconfirmed;
@@ -311,6 +361,7 @@ impl Gate {
     ) -> Option<Transmit> {
         let now_ms = clock::mono_ms(now);
         self.video.advance(quic, now_ms);
+        self.elastic.before_packets(now);
         self.ask_for_confirmation(quic, now_ms);
 
         // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
@@ -338,7 +389,7 @@ impl Gate {
             self.limit.waits_for = self.wait(window_max < u64::MAX);
 
             if transmit.is_some() {
-                self.note_packets(quic, bytes, seen.has_asked_window, now_ms);
+                self.note_packets(quic, bytes, seen.has_asked_window, now, now_ms);
                 return transmit;
             }
             if self.is_shut() || self.allowances.awaits_packet() {
@@ -347,6 +398,12 @@ impl Gate {
 
             // quinn-proto has sent everything.
             self.allowances.renew(self.limit.portion_bytes());
+            if self
+                .elastic
+                .renew(quic, self.limit.unconfirmed.is_in_call(now_ms), now_ms)
+            {
+                self.allowances.note_renewed();
+            }
             if !self.hand_over(quic, now_ms) {
                 return None;
             }
@@ -355,12 +412,23 @@ impl Gate {
 
     /// Checks for a probe timeout and for losses, and adjusts the allowances, after quinn-proto has built packets of
     /// `bytes` in all. `has_asked_window` says whether it consulted the congestion window for them.
-    fn note_packets(&mut self, quic: &Connection, bytes: usize, has_asked_window: bool, now_ms: u64) {
+    fn note_packets(
+        &mut self,
+        quic: &Connection,
+        bytes: usize,
+        has_asked_window: bool,
+        now: Instant,
+        now_ms: u64,
+    ) {
         let stats = quic.stats();
         self.silence.note_packets(&stats, has_asked_window);
 
         let lost = stats.path.lost_packets - self.path.lost_packets;
+        let lost_bytes = stats.path.lost_bytes - self.path.lost_bytes;
         self.path = stats.path;
+        self.elastic
+            .note_packets(bytes, has_asked_window, lost_bytes, now);
+
         let has_overflowed = self
             .slow_path
             .note_losses(quic, lost, self.limit.bytes_per_s(), now_ms);

@@ -8,7 +8,7 @@ mod groups;
 mod sender;
 
 use self::groups::Group;
-use self::sender::Sender;
+use self::sender::{Chunk, Sender};
 use super::gate::{Class, Gate};
 use super::listener::QuicListener;
 use super::quinn_internals::fence::{Fence, fenced};
@@ -18,7 +18,7 @@ use crate::front_end::copies::{Form, SharedCopies};
 use crate::front_end::framing::{Framed, payload};
 use crate::front_end::multiplexer::TakenMedia;
 use bytes::{Buf as _, Bytes};
-use drover_engine::core::outbox::Outbox;
+use drover_engine::core::outbox::{Outbox, Room};
 use drover_engine::core::streams::StreamNumber;
 use drover_media::{Drops, Lane, LaneLimit};
 use drover_wire::quic::{ALPN, Features, StreamHeader};
@@ -30,6 +30,9 @@ use std::mem;
 /// The target size of a chunk, which is the data passed to quinn-proto in one write. Messages are added until a chunk
 /// has reached this size, so its last message may take it beyond that.
 const CHUNK_BYTES: usize = 4096;
+/// While the control stream's queue holds no more than this, in outbox cost, its messages count as *short answers*. Those
+/// do not wait for the model of the path.
+const SHORT_ANSWERS_COST_MAX: usize = 4096;
 /// The most bytes of live messages, sent together, that may bypass an idle group's queue and be passed to
 /// quinn-proto in one piece. Larger batches go through the queue. A chunk of video has this limit too.
 const RUN_BYTES_MAX: usize = 64 << 10;
@@ -50,7 +53,7 @@ fn media_chunk<'a>(
     waiting: impl Iterator<Item = &'a Bytes> + Clone,
     bytes_max: usize,
     copies: &mut SharedCopies,
-) -> (Bytes, usize) {
+) -> (Chunk, usize) {
     let mut frames = 0;
     let mut bytes = 0;
     for frame in waiting.clone() {
@@ -61,10 +64,14 @@ fn media_chunk<'a>(
         bytes += frame.len();
     }
     if frames == 0 {
-        return (Bytes::new(), 0);
+        return (Chunk::default(), 0);
     }
 
-    (copies.stream_chunk(waiting.take(frames)), bytes)
+    let chunk = Chunk {
+        bytes: copies.stream_chunk(waiting.take(frames)),
+        is_elastic: false,
+    };
+    (chunk, bytes)
 }
 
 /// The stream for the media of a client that takes datagrams, as far as it cannot travel in those.
@@ -93,6 +100,8 @@ pub(crate) struct Output {
     send_window: u64,
     /// Whether the gate may cap the congestion window on a slow path.
     may_cap_window: bool,
+    /// Whether the gate keeps a model of the path during a call.
+    pub(super) models_path: bool,
     /// Whether the control stream has Weald's framing, and not that of another application.
     has_weald_framing: bool,
     groups: HashMap<StreamNumber, Group>,
@@ -115,6 +124,7 @@ impl Output {
         Self {
             send_window: config.tuning.send_window_bytes.into(),
             may_cap_window: config.tuning.is_for_calls(),
+            models_path: config.tuning.models_path(),
             has_weald_framing: config.application.alpn == ALPN,
             ..Self::default()
         }
@@ -167,7 +177,9 @@ impl Output {
     /// what it can send at once. Media that is buffered there could not be dropped when it grows too old.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
         let downloads = self.download_class();
-        let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+        let gate = self
+            .gate
+            .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
         gate.limit_streams(downloads);
         if self.may_cap_window {
             gate.cap_slow_path();
@@ -215,7 +227,9 @@ impl Output {
         // This keeps the connection's next send from being put off behind those of other connections.
         self.has_datagram = true;
         let downloads = self.download_class();
-        let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+        let gate = self
+            .gate
+            .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
         // The other datagrams are LIVE frames, which are no sign of a call.
         let is_media = (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame);
         if is_media {
@@ -245,7 +259,9 @@ impl Output {
     ) -> Option<TakenMedia> {
         // Video needs a stream. A group of pictures has hundreds of pieces, and one that is lost spoils the rest.
         if self.lane_limit.video_in(payload(message)).is_some() {
-            let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+            let gate = self
+                .gate
+                .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
             gate.carry_video(quic, now_ms);
         } else if let Some(shed) = self.datagram(quic, message, copies, now_ms) {
             return Some(TakenMedia::Sent { shed });
@@ -302,7 +318,7 @@ impl Output {
             shed = gate.before_write(quic, outbox, queue, now_ms);
         }
 
-        let do_groups_wait = !self.active.is_empty();
+        let did_groups_wait = !self.active.is_empty();
         let mut bytes = self.write(quic, outbox, framed, copies, is_memory_short);
         // Nothing else would wake a video that was held back for stored messages which no longer wait.
         if self.share_path(outbox, bytes) {
@@ -312,7 +328,9 @@ impl Output {
         }
         if let Some(gate) = &mut self.gate {
             let queue = self.media.as_ref().map(|media| &media.queue);
-            gate.after_write(outbox, queue, bytes, do_groups_wait, now_ms);
+            let do_stored_wait =
+                outbox.has_durable() || !self.control.unsent.is_empty() || !self.active.is_empty();
+            gate.after_write(outbox, queue, bytes, did_groups_wait, do_stored_wait, now_ms);
         }
         (bytes, shed)
     }
@@ -326,8 +344,8 @@ impl Output {
         // A stream that waits for its reader, and not for the gate, must not hold video back.
         let has_stored_chunk = self.media.is_some() && !self.control.unsent.is_empty();
         let does_control_wait =
-            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control) == 0;
-        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups) == 0;
+            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control).elastic_bytes == 0;
+        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups).elastic_bytes == 0;
         let do_stored_wait = does_control_wait || do_groups_wait;
 
         let mut is_released = false;
@@ -370,30 +388,50 @@ impl Output {
         let mut bytes = 0;
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
-                let (chunk, taken) = media_chunk(queue.messages(), allowance.min(media_chunk_bytes), copies);
+                let bytes_max = allowance
+                    .behind(queue.bytes_ahead_of_video())
+                    .min(media_chunk_bytes);
+                let (chunk, taken) = media_chunk(queue.messages(), bytes_max, copies);
                 queue.advance(taken);
                 chunk
             });
         }
 
+        // Speech on the control stream waits for the rest of a begun message, which therefore must not wait for the model.
+        let speech_bytes = |outbox: &mut Outbox| outbox.lane().map_or(0, |lane| lane.bytes_ahead_of_video());
+        self.control.is_elastic &= speech_bytes(outbox) == 0;
         bytes += self
             .control
             .write(quic, &mut self.gate, Class::Control, |allowance| {
                 // A shared chunk has Weald's framing, and carries neither earlier bytes nor a fence.
                 let is_plain = self.has_weald_framing && framed.unsent.is_empty() && self.fences.is_empty();
                 if is_plain && outbox.has_media() {
-                    let (chunk, taken) =
-                        media_chunk(outbox.media(), allowance.min(media_chunk_bytes), copies);
+                    let bytes_max = allowance.behind(speech_bytes(outbox)).min(media_chunk_bytes);
+                    let (chunk, taken) = media_chunk(outbox.media(), bytes_max, copies);
                     outbox.advance(taken);
                     return chunk;
                 }
 
+                let has_only_short_answers = Room::ALL.cost - outbox.room().cost <= SHORT_ANSWERS_COST_MAX;
+                let urgent_bytes = if has_only_short_answers && !outbox.has_media() {
+                    usize::MAX
+                } else {
+                    speech_bytes(outbox)
+                };
                 let mut bytes = mem::take(&mut framed.unsent);
-                framed.write(outbox, &mut bytes, allowance.min(CHUNK_BYTES));
-                if self.fences.is_empty() || bytes.is_empty() {
+                framed.write(
+                    outbox,
+                    &mut bytes,
+                    allowance.behind(urgent_bytes).min(CHUNK_BYTES),
+                );
+                let bytes = if self.fences.is_empty() || bytes.is_empty() {
                     bytes.into()
                 } else {
                     fenced(bytes, self.fences.clone())
+                };
+                Chunk {
+                    bytes,
+                    is_elastic: urgent_bytes == 0,
                 }
             });
         // A group without a stream uses the outbox. To keep the order, a stream that it gets later waits until the
@@ -418,7 +456,7 @@ impl Output {
         }
 
         self.control
-            .write(quic, &mut None, Class::Control, |_| Bytes::new());
+            .write(quic, &mut None, Class::Control, |_| Chunk::default());
         self.write_groups(quic);
         if self.has_backlog() {
             return false;

@@ -9,6 +9,7 @@
 //! | [`hooks`] | While it validates a new address, it tells the controller of no acknowledged packet. | `on_packet_acked` | `nothing_is_repeated_to_an_address_that_is_not_validated` |
 //! | [`controller`] | `congestion_state` returns our wrapper, whose window is all that holds back a lost ServerHello. | `congestion_state`, `poll_transmit` | `a_long_chain_survives_the_loss_of_any_packet` |
 //! | [`controller`] | Only an ECN mark is a congestion event without lost bytes. | `process_ecn`, `detect_lost_packets` | `an_ecn_mark_withdraws_the_window_for_video` |
+//! | [`round_trip`] | Each sample, less the peer's delay, moves the smoothed round trip by an eighth. | `RttEstimator::update` | `the_smoothed_round_trip_gives_away_a_sample_without_the_peers_delay` |
 //! | [`pacing`] | A window of zero holds data back, and never reaches its own pacer, which would panic. | `poll_transmit`, `Pacer::delay` | `packets_leave_evenly_at_the_controllers_rate` |
 //! | [`pacing`] | It delays an acknowledgement by 25 ms, and then sends it despite a window of zero if no data waits. | `max_ack_delay`, `poll_transmit` | `an_acknowledgement_waits_for_the_announced_delay_and_not_for_the_window` |
 //! | [`pacing`] | If data waits, a due acknowledgement leaves in the next packet of that data. | `populate_packet` | `the_lowest_rate_holds_back_neither_acknowledgements_nor_the_close` |
@@ -41,4 +42,5 @@ pub(crate) mod pacing;
 pub(crate) mod packet_keys;
 pub(super) mod probes;
 pub(super) mod qvis;
+pub(super) mod round_trip;
 pub(super) mod stand_in;

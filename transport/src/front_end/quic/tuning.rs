@@ -209,6 +209,12 @@ impl Tuning {
         self.recovery == Recovery::Calls
     }
 
+    /// Whether a connection in a call gets a model of its path. An experiment with a registered controller must see
+    /// that controller's own behaviour.
+    pub(super) fn models_path(&self) -> bool {
+        self.is_for_calls() && !self.congestion.is_registered()
+    }
+
     /// Whether a connection that carries such a call may repeat its packets.
     pub fn repeats(&self, call: Call) -> bool {
         let is_chosen = match self.repeating {

@@ -222,9 +222,8 @@ impl Connections {
         let connection = &mut entry.connection;
         let port = &mut self.ports[usize::from(id.port)];
         connection.advance(now);
-        // What a saturated shard drops or delays looks like random loss, and copies would add to its load.
         if self.is_shard_saturated {
-            connection.suspend_repeats(now);
+            connection.note_saturation(now);
         }
 
         let sent = send_packets(connection, port, now, &mut self.send_buffer, sender);
@@ -241,7 +240,11 @@ impl Connections {
         // A small send with a datagram suggests a call, in which the connection need not send as soon as a packet
         // arrives: its ACK can leave with the next datagram. But held-back output must leave as soon as the peer's ACK
         // comes.
-        let output_awaits_ack = connection.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
+        let output_awaits_ack = connection
+            .output
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.is_shut() || gate.elastic.is_holding());
         entry.is_in_call = mem::take(&mut connection.output.has_datagram)
             && (1..LARGE_BYTES).contains(&sent.bytes)
             && !output_awaits_ack;
@@ -275,8 +278,8 @@ impl Connections {
         // `mono_ms` rounds down, so add one to keep the timer from firing early.
         let timeout_ms = connection.timeout().map(|at| clock::mono_ms(at) + 1);
         let gate = connection.output.gate.as_ref();
-        let pause_due_ms = gate.and_then(|gate| gate.pause_due_ms());
-        let mut timer_ms = timeout_ms.into_iter().chain(pause_due_ms).min();
+        let gate_due_ms = gate.and_then(|gate| gate.due_ms());
+        let mut timer_ms = timeout_ms.into_iter().chain(gate_due_ms).min();
         if is_blocked {
             timer_ms = timer_ms.map(|at_ms| at_ms.max(clock::mono_ms(now) + STALLED_TIMER_MS));
         }

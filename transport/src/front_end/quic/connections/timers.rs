@@ -76,7 +76,7 @@ impl Connections {
             if let Some(entry) = self.entries.get_mut(id) {
                 entry.timer = Timer::default();
             }
-            self.with(id, |connection| connection.quic.handle_timeout(Instant::now()));
+            self.with(id, |connection| connection.handle_timeout(Instant::now()));
             self.ready.push_back(id);
         }
     }

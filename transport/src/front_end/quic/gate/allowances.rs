@@ -173,6 +173,11 @@ impl Allowances {
         }
     }
 
+    /// Notes that streams which waited for something else than their allowance may write again.
+    pub(super) fn note_renewed(&mut self) {
+        self.is_renewed = true;
+    }
+
     /// Whether streams that had to wait may write again, since the last call.
     pub(super) fn take_renewed(&mut self) -> bool {
         mem::take(&mut self.is_renewed)

@@ -27,6 +27,11 @@ impl Video {
         self.offered_ms.is_some()
     }
 
+    /// Whether frames wait to be handed over.
+    pub(super) fn is_queued(&self) -> bool {
+        self.is_queued
+    }
+
     /// Whether frames are coming now.
     pub(super) fn is_running(&self, now_ms: u64) -> bool {
         self.offered_ms.is_some_and(|at_ms| now_ms < at_ms + RUNNING_MS)

@@ -1,7 +1,7 @@
 //! The streams of the groups that a client has subscribed to. A group that has no stream uses the control stream, and
 //! its messages keep their order when it moves between the two.
 
-use super::sender::Sender;
+use super::sender::{Chunk, Sender};
 use super::{CHUNK_BYTES, Output, RESET_NO_ERROR, RUN_BYTES_MAX};
 use crate::front_end::copies::SharedCopies;
 use crate::front_end::framing::payload;
@@ -63,10 +63,14 @@ impl Group {
 
             // The stream cannot be restarted while an essential message is in flight. Such a message ends its chunk, so
             // the clone is dropped as soon as that message is acknowledged.
-            if is_essential {
+            let bytes = if is_essential {
                 fenced(chunk, vec![self.unacked_essentials.clone()])
             } else {
                 chunk.into()
+            };
+            Chunk {
+                bytes,
+                is_elastic: true,
             }
         })
     }
@@ -182,6 +186,7 @@ impl Output {
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
             group.sender.unsent = copies.stream_chunk(iter::once(&out.bytes));
+            group.sender.is_elastic = true;
             return true;
         }
 

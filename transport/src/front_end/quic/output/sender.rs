@@ -1,7 +1,7 @@
 //! Writes to one QUIC stream, as far as flow control and the [`Gate`] allow.
 
 use crate::front_end::framing::payload;
-use crate::front_end::quic::gate::{Class, Gate};
+use crate::front_end::quic::gate::{Allowance, Class, Gate};
 use crate::front_end::quic::webtransport;
 use crate::limits::unsent::WHOLE_BYTES_MAX;
 use bytes::{Buf as _, Bytes};
@@ -14,6 +14,16 @@ pub(in crate::front_end::quic) struct Sender {
     pub(in crate::front_end::quic) id: Option<StreamId>,
     /// The bytes that were taken from the queue for this stream, and that quinn-proto has not accepted yet.
     pub(super) unsent: Bytes,
+    /// Whether `unsent` is [elastic](Chunk::is_elastic).
+    pub(super) is_elastic: bool,
+}
+
+/// The data that a stream takes from its queue at a time.
+#[derive(Default)]
+pub(super) struct Chunk {
+    pub(super) bytes: Bytes,
+    /// Whether it is passed on only as fast as the model of the path allows. A stored message may be far larger than that.
+    pub(super) is_elastic: bool,
 }
 
 impl Sender {
@@ -37,25 +47,35 @@ impl Sender {
         Self {
             id: Some(id),
             unsent: unsent.into(),
+            is_elastic: false,
         }
     }
 
     /// Writes the chunks of data that `next` returns, until the stream is blocked, the gate allows no more, or a chunk
-    /// is empty. `next` is given the number of bytes that the gate still allows. Returns the bytes written.
+    /// is empty. `next` is given what the gate still allows. Returns the bytes written.
     pub(super) fn write(
         &mut self,
         quic: &mut Connection,
         gate: &mut Option<Box<Gate>>,
         class: Class,
-        mut next: impl FnMut(usize) -> Bytes,
+        mut next: impl FnMut(Allowance) -> Chunk,
     ) -> usize {
         let Some(id) = self.id else { return 0 };
         let mut bytes = 0;
         loop {
-            let allowance = gate.as_ref().map_or(usize::MAX, |gate| gate.allowance(class));
+            let allowance = gate
+                .as_ref()
+                .map_or(Allowance::UNLIMITED, |gate| gate.allowance(class));
             if self.unsent.is_empty() {
-                self.unsent = next(allowance);
+                let chunk = next(allowance);
+                self.unsent = chunk.bytes;
+                self.is_elastic = chunk.is_elastic;
             }
+            let allowance = if self.is_elastic {
+                allowance.elastic_bytes
+            } else {
+                allowance.bytes
+            };
             if self.unsent.is_empty() || allowance == 0 {
                 return bytes;
             }

@@ -24,6 +24,10 @@ use std::time::{Duration, Instant};
 /// chain that clients accept, and for that chain's retransmissions.
 const HANDSHAKE_BYTES: u64 = 256 << 10;
 
+/// While video waits for the model of the path, the window grows up to this size although it is not in full use.
+/// Otherwise the video would meet a rival flow with too small a window, once the model stands aside.
+const WANTED_BYTES_MAX: u64 = 128 << 10;
+
 /// Makes controllers whose window is at least `bytes`.
 pub(crate) struct Floor {
     pub(crate) inner: Arc<dyn ControllerFactory + Send + Sync>,
@@ -131,8 +135,9 @@ impl Controller for Floored {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        hooks::on_ack(Acknowledged { sent, at: now });
-        self.inner.on_ack(now, sent, bytes, app_limited, rtt);
+        hooks::on_ack(Acknowledged { sent, at: now, bytes });
+        let may_grow = hooks::is_window_wanted() && self.inner.window() < WANTED_BYTES_MAX;
+        self.inner.on_ack(now, sent, bytes, app_limited && !may_grow, rtt);
 
         let delay = rtt.get().saturating_sub(rtt.min());
         let delay_max = self.delay_max;
@@ -151,7 +156,7 @@ impl Controller for Floored {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
-        hooks::on_end_acks();
+        hooks::on_end_acks(in_flight);
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 

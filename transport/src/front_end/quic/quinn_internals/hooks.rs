@@ -17,13 +17,16 @@ pub(crate) struct Observed {
     /// The last newly acknowledged packet that called for an acknowledgement. quinn-proto reports none while it
     /// validates a new address.
     pub(crate) acknowledged: Option<Acknowledged>,
+    /// The bytes in flight after the last acknowledgement, if there was one.
+    pub(crate) in_flight_bytes: u64,
 }
 
-/// When a packet was sent, and when its acknowledgement arrived.
+/// When a packet was sent, when its acknowledgement arrived, and its size.
 #[derive(Clone, Copy)]
 pub(crate) struct Acknowledged {
     pub(crate) sent: Instant,
     pub(crate) at: Instant,
+    pub(crate) bytes: u64,
 }
 
 /// The state of this thread's current call into quinn-proto. The functions that set it run within each other, so each
@@ -33,10 +36,12 @@ struct Hooks {
     has_asked_window: Cell<bool>,
     has_acknowledged: Cell<bool>,
     acknowledged: Cell<Option<Acknowledged>>,
+    in_flight_bytes: Cell<u64>,
 
     // The caller sets these, and the controller's wrapper obeys them.
     window_bytes_max: Cell<u64>,
     is_window_ignored: Cell<bool>,
+    is_window_wanted: Cell<bool>,
 }
 
 thread_local! {
@@ -46,8 +51,10 @@ thread_local! {
             has_asked_window: Cell::new(false),
             has_acknowledged: Cell::new(false),
             acknowledged: Cell::new(None),
+            in_flight_bytes: Cell::new(0),
             window_bytes_max: Cell::new(u64::MAX),
             is_window_ignored: Cell::new(false),
+            is_window_wanted: Cell::new(false),
         }
     };
 }
@@ -66,6 +73,7 @@ pub(crate) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
         has_asked_window: hooks.has_asked_window.get(),
         has_acknowledged: hooks.has_acknowledged.get(),
         acknowledged: hooks.acknowledged.get(),
+        in_flight_bytes: hooks.in_flight_bytes.get(),
     });
     (result, observed)
 }
@@ -85,6 +93,20 @@ pub(crate) fn without_window<R>(call: impl FnOnce() -> R) -> R {
     let was_ignored = HOOKS.with(|hooks| hooks.is_window_ignored.replace(true));
     let _restore = Restore(|hooks: &Hooks| hooks.is_window_ignored.set(was_ignored));
     call()
+}
+
+/// Runs `call`, which passes a packet to quinn-proto. If `is_wanted` is set, the congestion window may grow as if it were
+/// in full use.
+pub(crate) fn with_window_wanted<R>(is_wanted: bool, call: impl FnOnce() -> R) -> R {
+    let was_wanted = HOOKS.with(|hooks| hooks.is_window_wanted.replace(is_wanted));
+    let _restore = Restore(|hooks: &Hooks| hooks.is_window_wanted.set(was_wanted));
+    call()
+}
+
+/// Whether the caller has [asked](with_window_wanted) for the congestion window to grow.
+#[inline]
+pub(super) fn is_window_wanted() -> bool {
+    HOOKS.with(|hooks| hooks.is_window_wanted.get())
 }
 
 /// A guard that undoes an override when it is dropped. A shard survives a connection's panic, and its other connections
@@ -118,8 +140,11 @@ pub(super) fn on_ack(packet: Acknowledged) {
 
 /// Notes an ACK frame that has acknowledged anything new.
 #[inline]
-pub(super) fn on_end_acks() {
-    HOOKS.with(|hooks| hooks.has_acknowledged.set(true));
+pub(super) fn on_end_acks(in_flight_bytes: u64) {
+    HOOKS.with(|hooks| {
+        hooks.has_acknowledged.set(true);
+        hooks.in_flight_bytes.set(in_flight_bytes);
+    });
 }
 
 #[cfg(test)]

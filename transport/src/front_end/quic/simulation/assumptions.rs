@@ -5,6 +5,7 @@ use super::super::quinn_internals::hooks::{Observed, observe, with_window_max, w
 use super::super::quinn_internals::pacing::ACK_DELAY_MAX;
 use super::super::quinn_internals::packet_keys::aes_128_gcm;
 use super::super::quinn_internals::qvis::Corrector;
+use super::super::quinn_internals::round_trip::Acknowledgement;
 use super::super::quinn_internals::stand_in::stand_in;
 use super::*;
 use drover_wire::quic::ALPN;
@@ -138,6 +139,40 @@ fn the_controller_hears_of_new_acknowledgements_at_once() {
     pair.client.ping();
     let seen = receive(pair);
     assert!(!seen.has_acknowledged && seen.acknowledged.is_none());
+}
+
+#[test]
+fn the_smoothed_round_trip_gives_away_a_sample_without_the_peers_delay() {
+    let pair = &mut quiet_pair();
+    pair.connection.quic.ping();
+    pair.run_undisturbed(1);
+
+    // The client delays its acknowledgement, which then takes longer than usual on the way back.
+    let way_back = 3 * STEP;
+    pair.now += ACK_DELAY_MAX;
+    pair.client.handle_timeout(pair.now);
+    let mut packet = Vec::new();
+    assert!(pair.client.poll_transmit(pair.now, 1, &mut packet).is_some());
+    let arrival = pair.endpoints[SERVER].handle(
+        pair.now + way_back,
+        ADDRESS,
+        None,
+        None,
+        packet[..].into(),
+        &mut packet,
+    );
+    let Some(DatagramEvent::ConnectionEvent(_, event)) = arrival else {
+        panic!("the packet has an id of another endpoint");
+    };
+
+    let quic = &mut pair.connection.quic;
+    let before = quic.rtt();
+    let ((), seen) = observe(|| quic.handle_event(event));
+    let round_trip = Acknowledgement::of(seen, before, quic.rtt()).unwrap().round_trip;
+    assert!(
+        round_trip.abs_diff(STEP + way_back) < Duration::from_micros(100),
+        "{round_trip:?}"
+    );
 }
 
 #[test]

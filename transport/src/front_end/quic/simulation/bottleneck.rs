@@ -2,6 +2,7 @@
 
 mod camera;
 mod link;
+mod model;
 mod repeats;
 mod video;
 
@@ -28,6 +29,7 @@ const MS: Duration = Duration::from_millis(1);
 /// The headers of IP and UDP.
 const HEADER_BYTES: u64 = 28;
 const DIP_KBIT_PER_S: u64 = 200;
+const DETOUR_MS: u32 = 60;
 const FRAME_BYTES: usize = 200;
 /// A video's pictures are cut into MEDIA frames of this size.
 const PIECE_BYTES: usize = 1100;
@@ -54,6 +56,8 @@ struct Setup {
     has_codel: bool,
     /// A bulk transfer shares the bottleneck.
     has_rival: bool,
+    /// From this time on, the way down takes [`DETOUR_MS`] longer.
+    detour_from_ms: Option<u64>,
     /// Every other packet takes this much longer.
     reorder_ms: u32,
     outage_ms: Range<u64>,
@@ -80,8 +84,13 @@ struct Setup {
     congested_ms: Range<u64>,
     /// The time between two envelopes of a group, as far as it has room.
     envelope_gap_ms: Option<u64>,
+    envelopes_from_ms: u64,
     /// The client does not read the group's stream.
     ignores_groups: bool,
+    /// The relay keeps no model of the path.
+    lacks_model: bool,
+    /// The relay's shard is saturated.
+    is_saturated: bool,
 }
 
 impl Setup {
@@ -108,6 +117,8 @@ struct Outcome {
     window: u64,
     /// The frames that the relay has dropped.
     shed: Drops,
+    /// How often the timer of the path's model has fired.
+    model_wakes: u64,
 }
 
 impl Outcome {
@@ -215,6 +226,7 @@ impl World {
         if setup
             .envelope_gap_ms
             .is_some_and(|gap_ms| ms.is_multiple_of(gap_ms))
+            && ms >= setup.envelopes_from_ms
             && output.room(quic, group).unwrap_or(self.outbox.room()).is_half()
         {
             let (envelope, last) = (
@@ -265,12 +277,28 @@ impl World {
         }
     }
 
+    fn handle_timeout(&mut self) {
+        let Pair {
+            connection,
+            inputs,
+            now,
+            ..
+        } = &mut self.pair;
+        connection.handle_timeout(*now);
+        let earlier = inputs.len();
+        inputs.extend(std::iter::from_fn(|| connection.poll()));
+        self.outcome.model_wakes += u64::from(inputs[earlier..].contains(&Input::Writable));
+    }
+
     /// Runs on until so many ms after the start.
     fn run_until(&mut self, end_ms: u64) {
         for ms in self.ms..end_ms {
             self.pair.connection.advance(self.pair.now);
-            self.pair.connection.quic.handle_timeout(self.pair.now);
+            self.handle_timeout();
             self.pair.client.handle_timeout(self.pair.now);
+            if self.setup.is_saturated {
+                self.pair.connection.note_saturation(self.pair.now);
+            }
             self.link.advance(&self.setup, self.pair.now, ms);
             self.send(ms);
             self.pair.now += MS;
@@ -333,6 +361,7 @@ fn start(setup: Setup) -> World {
     };
     let QuicConnection { output, quic, .. } = &mut *pair.connection;
     output.features = setup.features;
+    output.models_path &= !setup.lacks_model;
     output.open(quic, StreamNumber(0), [0; 32], framed(&message(0, 20)));
     let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
         unreachable!()

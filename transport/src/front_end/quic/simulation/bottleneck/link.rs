@@ -1,6 +1,6 @@
 //! The path of a [`Setup`]: a bottleneck on the way down, and what else happens to packets in both directions.
 
-use super::{DIP_KBIT_PER_S, HEADER_BYTES, MS, Setup};
+use super::{DETOUR_MS, DIP_KBIT_PER_S, HEADER_BYTES, MS, Setup};
 use fastrand::Rng;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -144,7 +144,9 @@ impl Link {
             return None;
         }
         self.passed += bytes;
-        Some(self.arrival(setup, 0, leaves_at) + MS * setup.reorder_ms * (self.packets % 2))
+        let is_on_detour = setup.detour_from_ms.is_some_and(|from_ms| ms >= from_ms);
+        let extra_ms = setup.reorder_ms * (self.packets % 2) + DETOUR_MS * u32::from(is_on_detour);
+        Some(self.arrival(setup, 0, leaves_at) + MS * extra_ms)
     }
 
     /// Carries a packet of the client. Returns when it arrives, unless it is lost.

@@ -288,7 +288,7 @@ fn a_copy_keeps_its_ecn_mark_and_a_congestion_mark_stops_the_copies() {
 fn a_saturated_shard_sends_no_copy_and_takes_no_loss_for_evidence() {
     let mut world = repeating(voice(5, 0));
     for _ in 0..100 {
-        world.pair.connection.suspend_repeats(world.pair.now);
+        world.pair.connection.note_saturation(world.pair.now);
         assert_eq!(world.copies_in(20), 0);
     }
     assert_eq!(world.copies_in(4900), 0);

@@ -205,12 +205,19 @@ fn a_light_video_gets_through_a_queue_that_others_have_filled() {
             ..marked(features, 2000)
         };
         let outcome = run(12, setup);
-        assert_eq!(skips(&outcome), 0, "{features:?}");
+
+        // The model of the path holds the video back for a second, until it knows that the queue is not its own.
+        let later_pieces = outcome
+            .marked
+            .iter()
+            .filter(|seq| *seq & COUNTER_MASK >= 50)
+            .count();
         assert!(
-            outcome.marked.len() >= 290,
+            skips(&outcome) <= 1 && outcome.marked.len() >= 275,
             "{features:?}: {}",
             outcome.marked.len()
         );
+        assert!(later_pieces >= 245, "{features:?}: {later_pieces}");
     }
 }
 

@@ -1,0 +1,158 @@
+//! Holds a connection's *elastic* output, which is its video and its downloads, to what the [`PathModel`] allows during a call.
+//! Speech and short answers never ask it.
+
+use super::path_model::PathModel;
+use crate::clock;
+use crate::front_end::quic::quinn_internals::round_trip::Acknowledgement;
+use quinn_proto::Connection;
+use std::time::Instant;
+
+/// The model is kept for this long after a call's last frame, so that the first words after a pause are in time too.
+const KEPT_MS: u64 = 30_000;
+/// A [suspended](Elastic::suspend) connection has no model for this long.
+const SUSPENDED_MS: u64 = 1_000;
+/// The most bytes of a full packet that are not stream data: its header, its tag, and the head of a STREAM frame.
+const PACKET_OVERHEAD_BYTES: usize = 44;
+
+/// The limit on one connection's elastic output.
+pub(in crate::front_end::quic) struct Elastic {
+    /// `None` outside a call, and until quinn-proto has sent what it held when the call began.
+    model: Option<PathModel>,
+    /// The connection gets no model before this time.
+    barred_until_ms: u64,
+    kept_until_ms: u64,
+    /// The bytes that may be handed over now.
+    allowance: usize,
+    /// The bytes that were handed over and are in no packet yet, so that the model does not know of them.
+    unsent_bytes: usize,
+    /// Whether the last write has left elastic output queued.
+    is_waiting: bool,
+    /// When the model lets waiting output go on. `None` unless only the model holds it back.
+    resume_ms: Option<u64>,
+}
+
+impl Elastic {
+    /// A limit that holds nothing back yet, and never does unless it `is_enabled`.
+    pub(super) fn new(is_enabled: bool) -> Self {
+        Self {
+            model: None,
+            barred_until_ms: if is_enabled { 0 } else { u64::MAX },
+            kept_until_ms: 0,
+            allowance: usize::MAX,
+            unsent_bytes: 0,
+            is_waiting: false,
+            resume_ms: None,
+        }
+    }
+
+    pub(in crate::front_end::quic) fn has_model(&self) -> bool {
+        self.model.is_some()
+    }
+
+    /// The bytes of elastic output that may be handed over now.
+    pub(super) fn allowance(&self) -> usize {
+        self.allowance
+    }
+
+    /// Whether elastic output waits, and has no allowance.
+    pub(in crate::front_end::quic) fn is_holding(&self) -> bool {
+        self.is_waiting && self.allowance == 0
+    }
+
+    /// When the connection has to write again, even if no acknowledgement comes.
+    pub(in crate::front_end::quic) fn resume_ms(&self) -> Option<u64> {
+        self.resume_ms
+    }
+
+    /// Drops the model, because the path has changed. The next one starts afresh.
+    pub(in crate::front_end::quic) fn forget_path(&mut self) {
+        self.model = None;
+    }
+
+    /// Drops the model for a moment, because the shard is saturated. Acknowledgements that it reads late look like a
+    /// queue, and the model's timers would add to its load.
+    pub(in crate::front_end::quic) fn suspend(&mut self, now_ms: u64) {
+        self.model = None;
+        self.barred_until_ms = self.barred_until_ms.max(now_ms + SUSPENDED_MS);
+    }
+
+    /// Asks the model for the allowance before a write.
+    pub(super) fn refresh(&mut self, quic: &Connection, now_ms: u64) {
+        let Some(model) = &self.model else {
+            self.allowance = usize::MAX;
+            return;
+        };
+
+        // Only whole packets are handed over, or each small allowance would cost a packet's header.
+        let packet_bytes = usize::from(quic.current_mtu()) - PACKET_OVERHEAD_BYTES;
+        let bytes = model.allowance(clock::instant(now_ms));
+        let bytes = bytes.saturating_sub(self.unsent_bytes);
+        self.allowance = bytes.checked_next_multiple_of(packet_bytes).unwrap_or(usize::MAX);
+    }
+
+    /// Deducts stream data that was handed over. Speech takes its time on the path too.
+    pub(super) fn spend(&mut self, bytes: usize) {
+        if self.model.is_some() {
+            self.allowance = self.allowance.saturating_sub(bytes);
+            self.unsent_bytes += bytes;
+        }
+    }
+
+    /// Notes whether a write has left elastic output queued.
+    pub(super) fn set_waiting(&mut self, is_waiting: bool) {
+        self.is_waiting = is_waiting;
+    }
+
+    /// Notes that the connection is about to build packets, which may end in another wait than the model's.
+    pub(super) fn before_packets(&mut self, now: Instant) {
+        self.resume_ms = None;
+        if self.is_waiting
+            && let Some(model) = &mut self.model
+        {
+            model.note_waiting(now);
+        }
+    }
+
+    /// Notes new packets, and the bytes that were declared lost since the last ones.
+    pub(super) fn note_packets(&mut self, bytes: usize, is_in_flight: bool, lost_bytes: u64, now: Instant) {
+        self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
+        if let Some(model) = &mut self.model {
+            model.lost(lost_bytes);
+            model.sent(bytes, is_in_flight, now);
+        }
+    }
+
+    pub(super) fn note_acknowledgement(&mut self, acknowledgement: Acknowledgement, carries_video: bool) {
+        if let Some(model) = &mut self.model {
+            model.acknowledged(acknowledgement, carries_video);
+        }
+    }
+
+    /// Notes that quinn-proto has sent everything, and makes or drops the model. Returns whether waiting output may go on.
+    ///
+    /// An earlier model could not hold back a download that quinn-proto has taken already. It would see a queue that does
+    /// not drain, and stand aside.
+    pub(super) fn renew(&mut self, quic: &Connection, is_in_call: bool, now_ms: u64) -> bool {
+        self.unsent_bytes = 0;
+        if is_in_call {
+            self.kept_until_ms = now_ms + KEPT_MS;
+        }
+        if !(self.barred_until_ms..self.kept_until_ms).contains(&now_ms) {
+            self.model = None;
+        } else if self.model.is_none() {
+            self.model = Some(PathModel::new(quic.min_rtt(), clock::instant(now_ms)));
+            self.allowance = 0;
+        }
+
+        if !self.is_holding() {
+            return false;
+        }
+        self.refresh(quic, now_ms);
+        if self.allowance == 0 {
+            // `mono_ms` rounds down, so add one to keep the timer from firing early.
+            let resume_ms = |model: &PathModel| clock::mono_ms(model.resumes_at()).max(now_ms) + 1;
+            self.resume_ms = self.model.as_ref().map(resume_ms);
+        }
+        self.allowance > 0
+    }
+}
