@@ -283,14 +283,13 @@ impl QuicConnection {
 
     /// Runs the library's timers that are due. [`Self::poll`] must follow.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        self.quic.handle_timeout(now);
+        let ((), seen) = hooks::observe(|| self.quic.handle_timeout(now));
 
-        let resume_ms = self
-            .output
-            .gate
-            .as_ref()
-            .and_then(|gate| gate.elastic.resume_ms());
-        self.due.writable |= resume_ms.is_some_and(|at_ms| at_ms <= clock::mono_ms(now));
+        if let Some(gate) = &mut self.output.gate {
+            gate.elastic.note_losses(seen.lost_bytes);
+            let resume_ms = gate.elastic.resume_ms();
+            self.due.writable |= resume_ms.is_some_and(|at_ms| at_ms <= clock::mono_ms(now));
+        }
     }
 
     /// Puts the next packets to send into `buffer`: at most `segments` new ones, or else the copy of an earlier send.

@@ -329,6 +329,8 @@ impl Gate {
             self.elastic
                 .note_acknowledgement(acknowledgement, self.video.is_carried());
         }
+        // quinn-proto looks for losses after it has reported the bytes in flight.
+        self.elastic.note_losses(seen.lost_bytes);
 
         let unconfirmed = &mut self.limit.unconfirmed;
         if unconfirmed.awaits_answer()
@@ -424,10 +426,8 @@ impl Gate {
         self.silence.note_packets(&stats, has_asked_window);
 
         let lost = stats.path.lost_packets - self.path.lost_packets;
-        let lost_bytes = stats.path.lost_bytes - self.path.lost_bytes;
         self.path = stats.path;
-        self.elastic
-            .note_packets(bytes, has_asked_window, lost_bytes, now);
+        self.elastic.note_packets(bytes, has_asked_window, now);
 
         let has_overflowed = self
             .slow_path

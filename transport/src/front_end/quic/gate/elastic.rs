@@ -113,12 +113,18 @@ impl Elastic {
         }
     }
 
-    /// Notes new packets, and the bytes that were declared lost since the last ones.
-    pub(super) fn note_packets(&mut self, bytes: usize, is_in_flight: bool, lost_bytes: u64, now: Instant) {
+    /// Notes new packets.
+    pub(super) fn note_packets(&mut self, bytes: usize, is_in_flight: bool, now: Instant) {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         if let Some(model) = &mut self.model {
-            model.lost(lost_bytes);
             model.sent(bytes, is_in_flight, now);
+        }
+    }
+
+    /// Notes packets that were declared lost, which may be none.
+    pub(in crate::front_end::quic) fn note_losses(&mut self, bytes: u64) {
+        if let Some(model) = &mut self.model {
+            model.lost(bytes);
         }
     }
 

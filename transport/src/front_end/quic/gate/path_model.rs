@@ -58,7 +58,9 @@ const DRAIN_SHARE: f64 = 0.75;
 /// output back gains nothing then, so the model *stands aside* until a packet has not queued. After a fixed time it
 /// would come back to the queue that the congestion controller has refilled, and stand aside again.
 const ASIDE_AFTER_S: f64 = 0.9;
-/// The model does not begin to stand aside while the round trip has fallen by this much, since draining then works.
+/// A deep queue takes long to drain, and to show that it does. So the model tries for so many times the queue's delay,
+/// and goes on while the round trip has fallen by [`FALLING_S`].
+const DRAIN_DELAYS: f64 = 4.0;
 const FALLING_S: f64 = 0.020;
 /// Only so much of the margin counts for those two rules, because a rival's queue looks like jitter.
 const FOREIGN_MARGIN_S_MAX: f64 = 0.025;
@@ -70,7 +72,8 @@ const PERIOD_S: f64 = 30.0;
 const PACKET_BYTES: f64 = 1350.0;
 const PACKET_S_MAX: f64 = 0.030;
 /// A packet's delay counts as jitter if no elastic output has waited for this long before it.
-const IDLE_S: f64 = 0.1;
+/// That is less than the time between two pictures, or a video whose pictures often wait would never learn its jitter.
+const IDLE_S: f64 = 0.025;
 /// Jitter is averaged over this long, with this greatest weight of one acknowledgement. That holds from the start too:
 /// a quicker average would take the model's first queue for jitter.
 const JITTER_SPAN_S: f64 = 1.0;
@@ -126,7 +129,7 @@ struct Sample {
     /// When it would have arrived if the peer had not delayed it.
     at: f64,
     round_trip_s: f64,
-    /// All bytes that have left the path by then.
+    /// All bytes that were delivered by then.
     delivered_bytes: f64,
 }
 
@@ -141,7 +144,7 @@ impl Sample {
 #[derive(Clone, Copy)]
 struct Train {
     began: f64,
-    /// All bytes that were sent before it.
+    /// The value of [`PathModel::sent_bytes`] before it.
     earlier_bytes: f64,
 }
 
@@ -157,6 +160,7 @@ pub(super) struct PathModel {
     paced_until: f64,
     is_aside: bool,
 
+    /// All bytes that were sent, less those that were lost.
     sent_bytes: f64,
     in_flight_bytes: f64,
     /// When the latest packet in flight was sent.
@@ -271,8 +275,9 @@ impl PathModel {
         }
     }
 
-    /// Notes packets that were declared lost.
+    /// Notes packets that were declared lost. They must not count as delivered, or a queue that overflows would look fast.
     pub(super) fn lost(&mut self, bytes: u64) {
+        self.sent_bytes -= bytes as f64;
         self.in_flight_bytes = (self.in_flight_bytes - bytes as f64).max(0.0);
     }
 
@@ -305,9 +310,8 @@ impl PathModel {
         let has_queued = delay_s > margin_s.min(FOREIGN_MARGIN_S_MAX) + QUEUED_S;
         self.queued_since = has_queued.then(|| self.queued_since.unwrap_or(sent_at));
         let queued_for_s = sent_at - self.queued_since.unwrap_or(sent_at);
-        let is_falling = |first: &Sample| round_trip_s < first.round_trip_s - FALLING_S;
         self.is_aside =
-            queued_for_s > ASIDE_AFTER_S && (self.is_aside || !self.busy.front().is_some_and(is_falling));
+            queued_for_s > ASIDE_AFTER_S && (self.is_aside || self.has_draining_failed(sample, queued_for_s));
 
         if delay_s > margin_s + QUEUED_S {
             self.follow_busy_bottleneck(sample, elapsed_s);
@@ -325,6 +329,13 @@ impl PathModel {
         } else {
             self.rate * (1.0 + (TARGET_S + margin_s) / (self.round_trips.base_s() + ACK_DELAY_S))
         };
+    }
+
+    /// Whether draining has had its time, and the queue is no shorter for it.
+    fn has_draining_failed(&self, sample: Sample, queued_for_s: f64) -> bool {
+        let is_falling = |first: &Sample| sample.round_trip_s < first.round_trip_s - FALLING_S;
+        queued_for_s > DRAIN_DELAYS * self.delay_s(sample.round_trip_s, PACKET_BYTES)
+            && !self.busy.front().is_some_and(is_falling)
     }
 
     /// By how much a round trip exceeds the base and the bottleneck's time for a packet of this size.

@@ -161,6 +161,7 @@ impl Controller for Floored {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
+        hooks::on_loss(lost_bytes);
         self.has_lost = true;
         if let Some(floor) = &mut self.video_floor {
             // quinn-proto reports an ECN mark as an event without lost bytes.

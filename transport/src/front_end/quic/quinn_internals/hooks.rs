@@ -19,6 +19,8 @@ pub(crate) struct Observed {
     pub(crate) acknowledged: Option<Acknowledged>,
     /// The bytes in flight after the last acknowledgement, if there was one.
     pub(crate) in_flight_bytes: u64,
+    /// The bytes that were declared lost, without probes of the MTU.
+    pub(crate) lost_bytes: u64,
 }
 
 /// When a packet was sent, when its acknowledgement arrived, and its size.
@@ -37,6 +39,7 @@ struct Hooks {
     has_acknowledged: Cell<bool>,
     acknowledged: Cell<Option<Acknowledged>>,
     in_flight_bytes: Cell<u64>,
+    lost_bytes: Cell<u64>,
 
     // The caller sets these, and the controller's wrapper obeys them.
     window_bytes_max: Cell<u64>,
@@ -52,6 +55,7 @@ thread_local! {
             has_acknowledged: Cell::new(false),
             acknowledged: Cell::new(None),
             in_flight_bytes: Cell::new(0),
+            lost_bytes: Cell::new(0),
             window_bytes_max: Cell::new(u64::MAX),
             is_window_ignored: Cell::new(false),
             is_window_wanted: Cell::new(false),
@@ -66,6 +70,7 @@ pub(crate) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
         hooks.has_asked_window.set(false);
         hooks.has_acknowledged.set(false);
         hooks.acknowledged.set(None);
+        hooks.lost_bytes.set(0);
     });
 
     let result = call();
@@ -74,6 +79,7 @@ pub(crate) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
         has_acknowledged: hooks.has_acknowledged.get(),
         acknowledged: hooks.acknowledged.get(),
         in_flight_bytes: hooks.in_flight_bytes.get(),
+        lost_bytes: hooks.lost_bytes.get(),
     });
     (result, observed)
 }
@@ -145,6 +151,11 @@ pub(super) fn on_end_acks(in_flight_bytes: u64) {
         hooks.has_acknowledged.set(true);
         hooks.in_flight_bytes.set(in_flight_bytes);
     });
+}
+
+/// Notes packets that were declared lost.
+pub(super) fn on_loss(bytes: u64) {
+    HOOKS.with(|hooks| hooks.lost_bytes.update(|lost| lost + bytes));
 }
 
 #[cfg(test)]

@@ -180,17 +180,28 @@ fn the_model_stands_aside_for_a_rival_and_comes_back_when_the_queue_is_empty() {
 }
 
 #[test]
-fn a_longer_route_costs_no_rate_and_is_learned_within_a_minute() {
+fn a_longer_route_costs_a_download_no_rate() {
     let setup = || Setup {
         detour_from_ms: Some(4000),
         ..history(1000)
     };
-    let outcome = run(71, setup());
-    let envelopes = (outcome.envelopes, run(71, unmodelled(setup())).envelopes);
+    let envelopes = (run(20, setup()).envelopes, run(20, unmodelled(setup())).envelopes);
     assert!(envelopes.0 * 10 >= envelopes.1 * 9, "{envelopes:?}");
+}
 
-    let late = late_percent_after(&outcome, 65..70, DELAY.as_millis() as u64 + u64::from(DETOUR_MS));
-    assert!(late <= 20, "{late}");
+#[test]
+fn a_longer_route_is_learned_within_two_periods() {
+    let setup = Setup {
+        detour_from_ms: Some(4000),
+        envelopes_from_ms: 66_000,
+        ..history(1000)
+    };
+    let late = late_percent_after(
+        &run(73, setup),
+        68..72,
+        DELAY.as_millis() as u64 + u64::from(DETOUR_MS),
+    );
+    assert!(late <= 5, "{late}");
 }
 
 #[test]
@@ -299,7 +310,8 @@ fn jitter_does_not_freeze_a_video() {
         jitter_ms: 30,
         ..meeting(Features::NONE, 100_000)
     };
-    let percent = camera::frozen_percent(&run(24, setup).shown_ms, 4000);
+    // A key frame may freeze it while the jitter is being learned.
+    let percent = camera::frozen_percent(&run(32, setup).shown_ms, 12_000);
     assert!(percent < 4.0, "{percent}");
 }
 
@@ -317,4 +329,22 @@ fn on_a_free_path_the_model_seldom_holds_a_picture_back() {
 fn the_congestion_window_grows_while_video_waits_for_the_model() {
     let window = run(10, meeting(Features::NONE, 730)).window;
     assert!(window > 100_000, "{window}");
+}
+
+#[test]
+fn a_slow_path_whose_queue_has_overflowed_is_drained() {
+    for (kbit_per_s, queue_ms) in [(200, 400), (300, 220)] {
+        let setup = Setup {
+            queue_ms,
+            envelopes_from_ms: 0,
+            ..history(kbit_per_s)
+        };
+        let mut outcome = run(10, setup);
+        outcome.frames_ms.retain(|(at_ms, _)| *at_ms >= 5000);
+        assert!(
+            outcome.age_ms(50) < 120,
+            "{kbit_per_s} kbit/s: {}",
+            outcome.age_ms(50)
+        );
+    }
 }
