@@ -238,10 +238,10 @@ impl Output {
             gate.limit_streams(downloads);
             gate.note_media(now_ms);
 
-            // In the lab, datagrams may be unmarked video, of which a few frames are too large and open the media stream.
-            // Behind a queue that another flow fills, the cap would then hold the rate down, and so confirm itself.
-            // Speech keeps the cap, without which a download beside it fills a slow path's queue.
-            if matches!(self.lane_limit, LaneLimit::Lab) {
+            // One frame that is too large for a datagram opens the media stream, which brings the cap for slow paths. Behind
+            // a queue that another flow fills, that cap holds the rate down, and so confirms itself. It stays only if no
+            // model keeps a download from filling a slow path's queue, and never for the lab's unmarked video.
+            if gate.elastic.has_model() || matches!(self.lane_limit, LaneLimit::Lab) {
                 gate.uncap_slow_path();
             }
         }

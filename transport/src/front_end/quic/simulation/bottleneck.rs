@@ -562,16 +562,33 @@ fn datagrams_recover_from_a_dip_behind_a_queue_that_a_rival_fills() {
 }
 
 #[test]
-fn outside_the_lab_a_call_with_some_large_frames_keeps_the_cap_beside_a_download() {
+fn speech_in_datagrams_recovers_from_such_a_dip_despite_a_large_frame() {
     let setup = Setup {
         has_large_frames: true,
-        envelope_gap_ms: Some(50),
-        queue_ms: 400,
-        ..call(Features::ALL, 200, 20)
+        has_rival: true,
+        queue_ms: 300,
+        dip_ms: 2000..5000,
+        ..call(Features::ALL, 2000, 10)
     };
-    let frames_ms = run(12, setup).frames_ms;
-    let young = frames_ms.iter().filter(|(_, age_ms)| *age_ms <= 400).count();
-    assert!(young >= 350, "{young} of 600");
+    let frames_ms = run(20, setup).frames_ms;
+    let heard = frames_ms.iter().filter(|(at_ms, _)| *at_ms >= 12_000).count();
+    assert!(heard >= 720, "{heard} of 800");
+}
+
+#[test]
+fn the_model_or_else_the_cap_protects_datagrams_with_some_large_frames_from_a_download() {
+    for lacks_model in [false, true] {
+        let setup = Setup {
+            has_large_frames: true,
+            envelope_gap_ms: Some(50),
+            queue_ms: 400,
+            lacks_model,
+            ..call(Features::ALL, 200, 20)
+        };
+        let frames_ms = run(12, setup).frames_ms;
+        let young = frames_ms.iter().filter(|(_, age_ms)| *age_ms <= 400).count();
+        assert!(young >= 350, "{lacks_model}: {young} of 600");
+    }
 }
 
 #[test]
