@@ -30,3 +30,24 @@ impl Stalled {
         self.sparse.pop_front().or_else(|| self.bulk.pop_front())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_that_send_little_go_on_first() {
+        let key = |handle| ConnectionKey {
+            handle,
+            ..ConnectionKey::default()
+        };
+        let mut stalled = Stalled::default();
+        for (handle, is_bulk) in [(1, true), (2, false), (3, true), (4, false)] {
+            stalled.push(key(handle), is_bulk);
+        }
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| stalled.pop())),
+            [2, 4, 1, 3].map(key)
+        );
+    }
+}

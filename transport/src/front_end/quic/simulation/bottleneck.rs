@@ -504,6 +504,11 @@ fn a_share_of_the_path_is_reserved_for_groups_beside_media_on_a_stream() {
 }
 
 #[test]
+fn a_flood_of_media_gives_way_to_stored_messages_on_its_stream() {
+    assert!(envelopes_beside_a_flood(Features::NONE) >= 4);
+}
+
+#[test]
 fn datagrams_pause_for_a_group_that_waits() {
     assert!(envelopes_beside_a_flood(Features::ALL) >= 8);
 }
@@ -641,6 +646,30 @@ fn a_download_beside_a_call_does_not_fill_a_deep_queue() {
         println!("{features:?}: {found:?}");
         assert!(found.0 <= 400 && found.1 >= 510 && found.2 >= 35);
     }
+}
+
+#[test]
+fn without_the_model_a_download_earns_speech_credit_beyond_the_unconfirmed_bytes() {
+    let setup = Setup {
+        queue_ms: 2000,
+        envelope_gap_ms: Some(50),
+        lacks_model: true,
+        ..call(Features::ALL, 1000, 20)
+    };
+    let heard = run(14, setup).frames_ms.len();
+    assert!(heard >= 550, "{heard} of 700");
+}
+
+#[test]
+fn the_minimum_window_keeps_speech_in_time_under_random_loss() {
+    let setup = Setup {
+        delay_ms: Some(80),
+        loss_percent: 5,
+        ..call(Features::ALL, 10_000, 5)
+    };
+    let frames_ms = run(6, setup).frames_ms;
+    let in_time = frames_ms.iter().filter(|(_, age_ms)| *age_ms <= 140).count();
+    assert!(in_time >= 1000, "{in_time} of 1200");
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn speech_or_a_download_on_the_control_stream_gains_too() {
 }
 
 #[test]
-fn jitter_costs_a_download_little_of_its_rate() {
+fn jitter_costs_a_download_little_of_its_rate_and_speech_none_of_its_time() {
     for seed in 0..usual_or_long(1, 8) {
         check_history(
             || Setup {
@@ -87,7 +87,7 @@ fn jitter_costs_a_download_little_of_its_rate() {
                 seed,
                 ..history(5000)
             },
-            15,
+            4,
             75,
         );
     }
@@ -304,15 +304,17 @@ fn speech_stays_in_time_beside_a_video() {
 }
 
 #[test]
-fn jitter_does_not_freeze_a_video() {
-    let setup = Setup {
-        delay_ms: Some(40),
-        jitter_ms: 30,
-        ..meeting(Features::NONE, 100_000)
+fn jitter_hardly_freezes_a_video() {
+    let frozen_percent = |seed| {
+        let setup = Setup {
+            delay_ms: Some(40),
+            jitter_ms: 30,
+            ..filmed(Features::NONE, 100_000, seed)
+        };
+        camera::frozen_percent(&run(14, setup).shown_ms, 2000)
     };
-    // A key frame may freeze it while the jitter is being learned.
-    let percent = camera::frozen_percent(&run(32, setup).shown_ms, 12_000);
-    assert!(percent < 4.0, "{percent}");
+    let percents = Vec::from_iter((0..8).map(frozen_percent));
+    assert!(percents.iter().sum::<f64>() / 8.0 < 2.5, "{percents:?}");
 }
 
 #[test]
