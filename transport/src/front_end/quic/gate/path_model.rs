@@ -40,6 +40,8 @@ const TRAIN_S_MAX: f64 = 0.1;
 const TRAINS_MAX: usize = 400;
 /// Added to a train's time, so that a few packets and a lucky round trip prove no high rate.
 const TRAIN_GUARD_S: f64 = 0.008;
+/// The shortest time over which deliveries are measured while the bottleneck is not busy. It is long against jitter.
+const DELIVERY_S: f64 = 0.2;
 /// A busy bottleneck's rate is measured over at least and at most so long.
 const BUSY_S_MIN: f64 = 0.04;
 const BUSY_S_MAX: f64 = 0.2;
@@ -175,6 +177,8 @@ pub(super) struct PathModel {
     trains: VecDeque<Train>,
     /// The latest acknowledgements, if all of them have shown a queue.
     busy: VecDeque<Sample>,
+    /// The acknowledgement since which [deliveries](Self::raise_to_delivered_rate) are being measured.
+    delivery_since: Option<Sample>,
 }
 
 impl PathModel {
@@ -201,6 +205,7 @@ impl PathModel {
             queued_since: None,
             trains: VecDeque::new(),
             busy: VecDeque::new(),
+            delivery_since: None,
         }
     }
 
@@ -322,6 +327,7 @@ impl PathModel {
             self.busy.clear();
         }
         self.raise_to_proven_rate(sample, sent_at);
+        self.raise_to_delivered_rate(sample);
 
         // The usual pace adds the target to the queue in the time until an acknowledgement can show it.
         self.pace = if queued_for_s > DRAIN_AFTER_S {
@@ -361,6 +367,7 @@ impl PathModel {
             let measured = sample.rate_since(&first, 0.0).max(RATE_MIN);
             let weight = (elapsed_s / FOLLOW_S).min(FOLLOW_WEIGHT_MAX);
             self.rate *= (measured / self.rate).powf(weight);
+            self.delivery_since = Some(sample);
         }
     }
 
@@ -373,6 +380,16 @@ impl PathModel {
             .iter()
             .map(|earlier| sample.rate_since(earlier, BUNCH_GUARD_S));
         self.rate = rates.fold(self.rate, f64::max);
+    }
+
+    /// Raises the rate to what was delivered in the last [`DELIVERY_S`]. Under jitter, trains are too short to prove much,
+    /// and a download would take ten seconds to reach its path's rate.
+    fn raise_to_delivered_rate(&mut self, sample: Sample) {
+        let since = self.delivery_since.get_or_insert(sample);
+        if sample.at >= since.at + DELIVERY_S {
+            self.rate = self.rate.max(sample.rate_since(since, TRAIN_GUARD_S));
+            *since = sample;
+        }
     }
 
     /// Raises the rate to what the train of the packet that was `sent_at` has proved. The bottleneck cannot have begun a

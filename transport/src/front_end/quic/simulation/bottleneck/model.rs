@@ -94,6 +94,22 @@ fn jitter_costs_a_download_little_of_its_rate_and_speech_none_of_its_time() {
 }
 
 #[test]
+fn under_jitter_a_download_soon_reaches_its_rate_although_each_packet_is_acknowledged() {
+    let envelopes = |seed| {
+        let mut setup = Setup {
+            jitter_ms: 15,
+            seed,
+            ..history(10_000)
+        };
+        setup.tuning.ack_frequency = 1;
+        run(7, setup).envelopes
+    };
+    // The path carries about 210.
+    let counts = Vec::from_iter((0..3).map(envelopes));
+    assert!(counts.iter().sum::<u64>() / 3 >= 135, "{counts:?}");
+}
+
+#[test]
 fn a_peer_that_acknowledges_every_second_packet_gains_as_much() {
     let setup = || {
         let mut setup = history(1000);
