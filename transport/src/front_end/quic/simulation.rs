@@ -32,6 +32,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+const START_MS: u64 = 60_000;
 const STEP: Duration = Duration::from_millis(5);
 /// The two ends, as positions in `Pair::endpoints` and as the receivers of `Pair::packets`.
 const CLIENT: usize = 0;
@@ -140,7 +141,8 @@ impl Pair {
         transport.max_idle_timeout(None);
         config.transport_config(Arc::new(transport));
 
-        let now = Instant::now();
+        // The relay rounds times to milliseconds, so every run begins at the same point of its clock.
+        let now = crate::clock::instant(START_MS);
         let buffer = &mut Vec::new();
         let mut endpoints = [None, Some(Arc::new(server))]
             .map(|server| Endpoint::new(Arc::default(), server, discovers_mtu, Some([0; 32])));
