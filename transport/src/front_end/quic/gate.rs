@@ -46,20 +46,22 @@ use video::Video;
 pub(super) struct Allowance {
     /// The bytes of any kind.
     pub(super) bytes: usize,
-    /// The bytes of [`elastic`] output, which are never more.
-    pub(super) elastic_bytes: usize,
+    /// The bytes of video and of stored messages. Those are [`elastic`], and never get more.
+    pub(super) video_bytes: usize,
+    pub(super) stored_bytes: usize,
 }
 
 impl Allowance {
     /// The allowance of a connection without a gate.
     pub(super) const UNLIMITED: Self = Self {
         bytes: usize::MAX,
-        elastic_bytes: usize::MAX,
+        video_bytes: usize::MAX,
+        stored_bytes: usize::MAX,
     };
 
-    /// The bytes that may be taken from a queue that begins with `urgent_bytes`, and goes on with elastic output.
-    pub(super) fn behind(self, urgent_bytes: usize) -> usize {
-        self.elastic_bytes.max(urgent_bytes).min(self.bytes)
+    /// The bytes that may be taken from a queue of media that begins with `speech_bytes`, and goes on with video.
+    pub(super) fn of_media(self, speech_bytes: usize) -> usize {
+        self.video_bytes.max(speech_bytes).min(self.bytes)
     }
 }
 
@@ -204,14 +206,15 @@ impl Gate {
         let bytes = self.allowances.of(class, &self.limit.unconfirmed);
         Allowance {
             bytes,
-            elastic_bytes: bytes.min(self.elastic.allowance()),
+            video_bytes: bytes.min(self.elastic.video_allowance()),
+            stored_bytes: bytes.min(self.elastic.stored_allowance()),
         }
     }
 
-    /// Notes that a stream of this class has passed bytes to quinn-proto.
-    pub(super) fn spend(&mut self, class: Class, bytes: usize) {
+    /// Notes that a stream of this class has passed bytes to quinn-proto, and whether they are of stored messages.
+    pub(super) fn spend(&mut self, class: Class, bytes: usize, is_stored: bool) {
         self.allowances.spend(class, bytes, &mut self.limit);
-        self.elastic.spend(bytes);
+        self.elastic.spend(bytes, is_stored);
     }
 
     /// Whether streams that had to wait may write again, since the last call.
@@ -308,7 +311,7 @@ impl Gate {
     ) {
         self.video
             .set_queued(outbox.has_video() || queue.is_some_and(Lane::has_video));
-        self.elastic.set_waiting(do_stored_wait || self.video.is_queued());
+        self.elastic.set_waiting(self.video.is_queued(), do_stored_wait);
         if did_groups_wait || self.limit.had_durable() {
             self.limit.wrote_durable(bytes, now_ms);
         }

@@ -341,11 +341,12 @@ impl Output {
         let Some(gate) = &self.gate else {
             return false;
         };
-        // A stream that waits for its reader, and not for the gate, must not hold video back.
+        // A stream that waits for its reader, and not for the gate, must not hold video back. The reserve that stored messages
+        // have beyond video's allowance is too small to count.
         let has_stored_chunk = self.media.is_some() && !self.control.unsent.is_empty();
         let does_control_wait =
-            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control).elastic_bytes == 0;
-        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups).elastic_bytes == 0;
+            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control).video_bytes == 0;
+        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups).video_bytes == 0;
         let do_stored_wait = does_control_wait || do_groups_wait;
 
         let mut is_released = false;
@@ -389,7 +390,7 @@ impl Output {
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
                 let bytes_max = allowance
-                    .behind(queue.bytes_ahead_of_video())
+                    .of_media(queue.bytes_ahead_of_video())
                     .min(media_chunk_bytes);
                 let (chunk, taken) = media_chunk(queue.messages(), bytes_max, copies);
                 queue.advance(taken);
@@ -406,7 +407,7 @@ impl Output {
                 // A shared chunk has Weald's framing, and carries neither earlier bytes nor a fence.
                 let is_plain = self.has_weald_framing && framed.unsent.is_empty() && self.fences.is_empty();
                 if is_plain && outbox.has_media() {
-                    let bytes_max = allowance.behind(speech_bytes(outbox)).min(media_chunk_bytes);
+                    let bytes_max = allowance.of_media(speech_bytes(outbox)).min(media_chunk_bytes);
                     let (chunk, taken) = media_chunk(outbox.media(), bytes_max, copies);
                     outbox.advance(taken);
                     return chunk;
@@ -418,12 +419,9 @@ impl Output {
                 } else {
                     speech_bytes(outbox)
                 };
+                let bytes_max = allowance.stored_bytes.max(urgent_bytes).min(allowance.bytes);
                 let mut bytes = mem::take(&mut framed.unsent);
-                framed.write(
-                    outbox,
-                    &mut bytes,
-                    allowance.behind(urgent_bytes).min(CHUNK_BYTES),
-                );
+                framed.write(outbox, &mut bytes, bytes_max.min(CHUNK_BYTES));
                 let bytes = if self.fences.is_empty() || bytes.is_empty() {
                     bytes.into()
                 } else {

@@ -1,5 +1,5 @@
 //! Holds a connection's *elastic* output, which is its video and its downloads, to what the [`PathModel`] allows during a call.
-//! Speech and short answers never ask it.
+//! Chat and other stored messages count as downloads. Speech and a few short answers never ask the model.
 
 use super::path_model::PathModel;
 use crate::clock;
@@ -11,6 +11,12 @@ use std::time::Instant;
 const KEPT_MS: u64 = 30_000;
 /// A [suspended](Elastic::suspend) connection has no model for this long.
 const SUSPENDED_MS: u64 = 1_000;
+/// Stored messages may always have so many bytes in this time, because speech that fills a path would otherwise keep the
+/// model from allowing any chat. That is about 20 kbit/s. With more, a download would keep a slow path from draining.
+const RESERVE_BYTES: usize = 400;
+const RESERVE_MS: u64 = 150;
+/// The most of that reserve that can be saved up.
+const RESERVE_BYTES_MAX: usize = 1200;
 /// The most bytes of a full packet that are not stream data: its header, its tag, and the head of a STREAM frame.
 const PACKET_OVERHEAD_BYTES: usize = 44;
 
@@ -25,8 +31,12 @@ pub(in crate::front_end::quic) struct Elastic {
     allowance: usize,
     /// The bytes that were handed over and are in no packet yet, so that the model does not know of them.
     unsent_bytes: usize,
-    /// Whether the last write has left elastic output queued.
-    is_waiting: bool,
+    /// What is left of the [reserve](RESERVE_BYTES), and when it last grew.
+    reserve_bytes: usize,
+    reserve_grew_ms: u64,
+    /// Whether the last write has left video queued, and stored messages.
+    does_video_wait: bool,
+    do_stored_wait: bool,
     /// When the model lets waiting output go on. `None` unless only the model holds it back.
     resume_ms: Option<u64>,
 }
@@ -40,7 +50,10 @@ impl Elastic {
             kept_until_ms: 0,
             allowance: usize::MAX,
             unsent_bytes: 0,
-            is_waiting: false,
+            reserve_bytes: 0,
+            reserve_grew_ms: 0,
+            does_video_wait: false,
+            do_stored_wait: false,
             resume_ms: None,
         }
     }
@@ -49,14 +62,19 @@ impl Elastic {
         self.model.is_some()
     }
 
-    /// The bytes of elastic output that may be handed over now.
-    pub(super) fn allowance(&self) -> usize {
+    /// The bytes of video that may be handed over now.
+    pub(super) fn video_allowance(&self) -> usize {
         self.allowance
+    }
+
+    /// The bytes of stored messages that may be handed over now.
+    pub(super) fn stored_allowance(&self) -> usize {
+        self.allowance.max(self.reserve_bytes)
     }
 
     /// Whether elastic output waits, and has no allowance.
     pub(in crate::front_end::quic) fn is_holding(&self) -> bool {
-        self.is_waiting && self.allowance == 0
+        (self.does_video_wait && self.allowance == 0) || (self.do_stored_wait && self.stored_allowance() == 0)
     }
 
     /// When the connection has to write again, even if no acknowledgement comes.
@@ -88,25 +106,33 @@ impl Elastic {
         let bytes = model.allowance(clock::instant(now_ms));
         let bytes = bytes.saturating_sub(self.unsent_bytes);
         self.allowance = bytes.checked_next_multiple_of(packet_bytes).unwrap_or(usize::MAX);
+
+        let periods = now_ms.saturating_sub(self.reserve_grew_ms) / RESERVE_MS;
+        self.reserve_grew_ms += periods * RESERVE_MS;
+        self.reserve_bytes = (self.reserve_bytes + periods as usize * RESERVE_BYTES).min(RESERVE_BYTES_MAX);
     }
 
     /// Deducts stream data that was handed over. Speech takes its time on the path too.
-    pub(super) fn spend(&mut self, bytes: usize) {
+    pub(super) fn spend(&mut self, bytes: usize, is_stored: bool) {
+        if is_stored {
+            self.reserve_bytes = self.reserve_bytes.saturating_sub(bytes);
+        }
         if self.model.is_some() {
             self.allowance = self.allowance.saturating_sub(bytes);
             self.unsent_bytes += bytes;
         }
     }
 
-    /// Notes whether a write has left elastic output queued.
-    pub(super) fn set_waiting(&mut self, is_waiting: bool) {
-        self.is_waiting = is_waiting;
+    /// Notes which elastic output a write has left queued.
+    pub(super) fn set_waiting(&mut self, does_video_wait: bool, do_stored_wait: bool) {
+        self.does_video_wait = does_video_wait;
+        self.do_stored_wait = do_stored_wait;
     }
 
     /// Notes that the connection is about to build packets, which may end in another wait than the model's.
     pub(super) fn before_packets(&mut self, now: Instant) {
         self.resume_ms = None;
-        if self.is_waiting
+        if (self.does_video_wait || self.do_stored_wait)
             && let Some(model) = &mut self.model
         {
             model.note_waiting(now);
@@ -153,12 +179,15 @@ impl Elastic {
         if !self.is_holding() {
             return false;
         }
+        let stored_allowance = self.stored_allowance();
         self.refresh(quic, now_ms);
-        if self.allowance == 0 {
+        if self.is_holding()
+            && let Some(model) = &self.model
+        {
             // `mono_ms` rounds down, so add one to keep the timer from firing early.
-            let resume_ms = |model: &PathModel| clock::mono_ms(model.resumes_at()).max(now_ms) + 1;
-            self.resume_ms = self.model.as_ref().map(resume_ms);
+            let opens_ms = clock::mono_ms(model.resumes_at()).max(now_ms) + 1;
+            self.resume_ms = Some(opens_ms.min(self.reserve_grew_ms + RESERVE_MS));
         }
-        self.allowance > 0
+        self.allowance > 0 || (self.do_stored_wait && self.stored_allowance() > stored_allowance)
     }
 }

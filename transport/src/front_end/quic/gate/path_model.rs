@@ -28,6 +28,8 @@ const ACK_WAIT_S: f64 = 0.035;
 const STALL_S: f64 = 1.0;
 /// The longest burst, as a time at the model's rate.
 const BURST_S: f64 = 0.010;
+/// The furthest that output gets ahead of the pace, which speech does not obey. It is a full packet at [`RATE_MIN`].
+const DEBT_S_MAX: f64 = 0.25;
 
 /// 4 Mbit/s, at which an ordinary picture or message leaves at once.
 const RATE_AT_FIRST: f64 = 500_000.0;
@@ -273,11 +275,9 @@ impl PathModel {
             self.sent_at = now;
         }
 
-        self.paced_until = self.paced_until.max(now) + bytes / self.pace;
-        // What leaves meanwhile must not be a debt when the model comes back.
-        if self.is_aside {
-            self.paced_until = self.paced_until.min(now + BURST_S);
-        }
+        // What leaves while the model stands aside must not be a debt when it comes back.
+        let debt_s_max = if self.is_aside { BURST_S } else { DEBT_S_MAX };
+        self.paced_until = (self.paced_until.max(now) + bytes / self.pace).min(now + debt_s_max);
     }
 
     /// Notes packets that were declared lost. They must not count as delivered, or a queue that overflows would look fast.

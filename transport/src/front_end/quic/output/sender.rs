@@ -22,7 +22,8 @@ pub(in crate::front_end::quic) struct Sender {
 #[derive(Default)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// Whether it is passed on only as fast as the model of the path allows. A stored message may be far larger than that.
+    /// Whether it has stored messages that are passed on only as fast as the model of the path allows. Video is not
+    /// marked so, since its chunks are cut to that size.
     pub(super) is_elastic: bool,
 }
 
@@ -72,7 +73,7 @@ impl Sender {
                 self.is_elastic = chunk.is_elastic;
             }
             let allowance = if self.is_elastic {
-                allowance.elastic_bytes
+                allowance.stored_bytes
             } else {
                 allowance.bytes
             };
@@ -102,7 +103,7 @@ impl Sender {
                 Ok(written) => {
                     bytes += written.bytes;
                     if let Some(gate) = gate {
-                        gate.spend(class, written.bytes);
+                        gate.spend(class, written.bytes, self.is_elastic);
                     }
                 }
                 Err(WriteError::Blocked) => return bytes,

@@ -33,6 +33,7 @@ const DETOUR_MS: u32 = 60;
 const FRAME_BYTES: usize = 200;
 /// A video's pictures are cut into MEDIA frames of this size.
 const PIECE_BYTES: usize = 1100;
+const CHAT_BYTES: usize = 300;
 const ENVELOPE_BYTES: usize = 28_000;
 const STREAMS: Features = Features::GROUP_STREAMS;
 
@@ -85,6 +86,8 @@ struct Setup {
     /// The time between two envelopes of a group, as far as it has room.
     envelope_gap_ms: Option<u64>,
     envelopes_from_ms: u64,
+    /// The time between two short live messages of that group.
+    chat_gap_ms: Option<u64>,
     /// The client does not read the group's stream.
     ignores_groups: bool,
     /// The relay keeps no model of the path.
@@ -108,6 +111,8 @@ struct Outcome {
     /// When each picture of the [`Camera`] was whole.
     shown_ms: Vec<u64>,
     envelopes: u64,
+    /// The age of each short message that has arrived.
+    chat_ms: Vec<u64>,
     /// The bytes that the bottleneck passed and dropped.
     passed: u64,
     dropped: u64,
@@ -138,6 +143,7 @@ impl Outcome {
         let stamp = u64::from_be_bytes(message[3..11].try_into().unwrap());
         match message.len() {
             FRAME_BYTES | PIECE_BYTES => self.frames_ms.push((now_ms, now_ms - stamp)),
+            CHAT_BYTES => self.chat_ms.push(now_ms - stamp),
             ENVELOPE_BYTES => {
                 assert_eq!(stamp, self.envelopes, "an envelope is missing");
                 self.envelopes += 1;
@@ -235,6 +241,18 @@ impl World {
             );
             assert!(output.send(quic, group, Lane::Replay, envelope, &mut self.outbox, last));
             (self.envelopes, is_dirty) = (self.envelopes + 1, true);
+        }
+        if setup.chat_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) {
+            let chat = framed(&message(ms, CHAT_BYTES));
+            assert!(output.send(
+                quic,
+                group,
+                Lane::Live,
+                chat,
+                &mut self.outbox,
+                &mut Default::default()
+            ));
+            is_dirty = true;
         }
         loop {
             let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
@@ -342,7 +360,6 @@ impl World {
 
 /// Connects a client over the path of a setup.
 fn start(setup: Setup) -> World {
-    crate::clock::begin();
     let mut pair = Pair::start_tuned(
         quic::ALPN,
         TransportConfig::default(),

@@ -237,6 +237,33 @@ fn speech_alone_never_waits_for_the_model() {
 }
 
 #[test]
+fn chat_passes_speech_that_fills_the_path_about_as_soon_as_without_the_model() {
+    // A single run is a matter of luck, so this adds up the median ages on several paths.
+    let total_ms = |features, lacks_model| -> u64 {
+        let median_ms = |kbit_per_s| {
+            let setup = Setup {
+                queue_ms: 500,
+                chat_gap_ms: Some(500),
+                lacks_model,
+                ..call(features, kbit_per_s, GAP_MS)
+            };
+            let mut ages_ms = run(20, setup).chat_ms;
+            ages_ms.resize(40, 20_000);
+            ages_ms.sort_unstable();
+            ages_ms[20]
+        };
+        (65..=100).step_by(5).map(median_ms).sum()
+    };
+    for features in [STREAMS, Features::ALL] {
+        let (with, without) = (total_ms(features, false), total_ms(features, true));
+        assert!(
+            2 * with <= 3 * without,
+            "{features:?}: {with} ms against {without}"
+        );
+    }
+}
+
+#[test]
 fn a_short_answer_does_not_wait_for_the_model() {
     let mut world = start(history(300));
     world.run_until(4000);
