@@ -62,4 +62,4 @@ pub use quinn_proto;
 pub use repeats::{Call, Repeats};
 pub(crate) use serve::{Posted, Quic};
 pub use stats::{COUNTERS, HISTOGRAMS, PathReport, ProfileReport};
-pub use tuning::{Congestion, NewController, Recovery, Repeating, Tuning};
+pub use tuning::{Congestion, Custom, NewController, Recovery, Repeating, Tuning};

@@ -25,16 +25,24 @@ pub enum Congestion {
     NewReno,
     /// BBR version 1, which quinn marks as experimental. Its window is bounded by what the path delivers.
     Bbr,
-    // No variant has a field, so that callers can cast the enum to an integer.
-    /// The first controller that [`Congestion::register`] added.
-    Custom1,
-    /// The second controller that `Congestion::register` added.
-    Custom2,
-    /// The third controller that `Congestion::register` added.
-    Custom3,
-    /// The fourth controller that `Congestion::register` added.
-    Custom4,
+    /// A controller that [`Congestion::register`] has added.
+    Custom(Custom),
 }
+
+/// A congestion controller of the program's own. Its name identifies it.
+#[derive(Clone, Copy, Debug)]
+pub struct Custom {
+    name: &'static str,
+    new_controller: NewController,
+}
+
+impl PartialEq for Custom {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Custom {}
 
 /// Whether a listener departs from quinn's loss recovery and congestion control (docs/reference/quic.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,22 +67,15 @@ pub enum Repeating {
 /// Makes a connection's controller from the initial window and the MTU, both in bytes.
 pub type NewController = fn(u64, u16) -> Box<dyn Controller>;
 
-const CUSTOM: [Congestion; 4] = [
-    Congestion::Custom1,
-    Congestion::Custom2,
-    Congestion::Custom3,
-    Congestion::Custom4,
-];
-
 const BUILT_IN: [(&str, Congestion); 3] = [
     ("cubic", Congestion::Cubic),
     ("new_reno", Congestion::NewReno),
     ("bbr", Congestion::Bbr),
 ];
 
-static REGISTERED: Mutex<Vec<(&str, NewController)>> = Mutex::new(Vec::new());
+static REGISTERED: Mutex<Vec<Custom>> = Mutex::new(Vec::new());
 
-fn registered() -> MutexGuard<'static, Vec<(&'static str, NewController)>> {
+fn registered() -> MutexGuard<'static, Vec<Custom>> {
     REGISTERED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -84,24 +85,28 @@ impl Congestion {
     /// If the controller's `metrics` have a `pacing_rate` above 0, in bits per second, the relay sends no faster than that.
     ///
     /// # Panics
-    /// If the name is taken, or four controllers are registered already.
+    /// If the name is taken.
     pub fn register(name: &'static str, new: NewController) -> Self {
         assert!(
             Self::named(name).is_none(),
             "the congestion controller {name} exists already"
         );
-        let mut registered = registered();
-        let custom = *CUSTOM
-            .get(registered.len())
-            .expect("at most four controllers can be registered");
-        registered.push((name, new));
-        custom
+        let custom = Custom {
+            name,
+            new_controller: new,
+        };
+        registered().push(custom);
+        Self::Custom(custom)
     }
 
     /// Every controller with its name, the built-in ones first.
     pub fn all() -> Vec<(&'static str, Self)> {
         let mut all = BUILT_IN.to_vec();
-        all.extend(registered().iter().map(|(name, _)| *name).zip(CUSTOM));
+        all.extend(
+            registered()
+                .iter()
+                .map(|custom| (custom.name, Self::Custom(*custom))),
+        );
         all
     }
 
@@ -113,7 +118,7 @@ impl Congestion {
 
     /// Whether [`Self::register`] added this controller.
     pub(super) fn is_registered(self) -> bool {
-        CUSTOM.contains(&self)
+        matches!(self, Self::Custom(_))
     }
 }
 
@@ -226,9 +231,6 @@ impl Tuning {
     }
 
     /// These settings in quinn's form, for either end of a connection.
-    ///
-    /// # Panics
-    /// If `congestion` is a custom one that [`Congestion::register`] has not returned.
     pub fn transport(&self) -> TransportConfig {
         let initial_window = self.initial_window_bytes.into();
         let controller: Arc<dyn ControllerFactory + Send + Sync> = match self.congestion {
@@ -237,17 +239,10 @@ impl Tuning {
             // quinn's BBR can grow its window without end, so the wrapper bounds it by what the path delivers.
             Congestion::Bbr if self.is_for_calls() => Arc::new(BoundedBbr(initial_window)),
             Congestion::Bbr => Arc::new(BbrConfig::default().initial_window(initial_window).clone()),
-            custom @ (Congestion::Custom1
-            | Congestion::Custom2
-            | Congestion::Custom3
-            | Congestion::Custom4) => {
-                let found = registered().get(custom as usize - BUILT_IN.len()).copied();
-                let (_, new_controller) = found.expect("the controller is registered");
-                Arc::new(Factory {
-                    new_controller,
-                    initial_window_bytes: initial_window,
-                })
-            }
+            Congestion::Custom(custom) => Arc::new(Factory {
+                new_controller: custom.new_controller,
+                initial_window_bytes: initial_window,
+            }),
         };
 
         // The threshold is how many packets the peer may leave unacknowledged, which is one less than the frequency. A
