@@ -105,7 +105,12 @@ pub type Timelines = BTreeMap<String, u64>;
 ///
 /// Listings come in a stable order of the store's choice. Pass the last item as `after` to continue; a page with fewer than
 /// `max` items is the last.
+///
+/// A new store needs only the 16 methods without a default. The others are grouped by the feature that needs them.
 pub trait Store: Send + Sync {
+    // Streams: every store needs these.
+    // ---------------------------------
+
     /// Durably writes a batch of stream changes, given as a [`Part`] for each realm. A realm's parts are applied and
     /// answered in the order in which they were submitted.
     ///
@@ -119,26 +124,6 @@ pub trait Store: Send + Sync {
     /// may remove once it is empty, the result is at least the kind's [floor](Kind::floor). It can therefore be a
     /// number that only another stream has used.
     fn head(&self, stream: Stream, done: Done<Option<u64>>);
-
-    /// Takes over a stream for writing, and returns its [`Self::head`]. The owner of the stream's realm calls this
-    /// before its first use of the stream under this generation, and again after [`StoreError::Unknown`].
-    ///
-    /// A store that several nodes share first makes the stream's end final, so that no earlier write lands late. On
-    /// such a store, `take` is the only read that may change a stream. Without a `take` before it, the last records
-    /// that a read returns may be ones that are never acknowledged. A former owner's deletion can still land after a
-    /// `take`.
-    fn take(&self, _realm: RealmId, stream: Stream, _generation: Generation, done: Done<Option<u64>>) {
-        self.head(stream, done);
-    }
-
-    /// Deletes a stream's records and forgets its head, so that its numbers can be used again. Only for restoring a realm
-    /// that nothing else reads or writes meanwhile. Blocks.
-    ///
-    /// # Errors
-    /// If the reset may be incomplete, or the store does not support it. The call can be repeated.
-    fn reset(&self, _realm: &RealmId, _stream: Stream, _generation: Generation) -> Result<(), StoreError> {
-        Err(StoreError::NotCommitted)
-    }
 
     /// The first `max` index entries with `from <= seq`, ascending; fewer only at the end. Returns no payload.
     fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>);
@@ -160,21 +145,12 @@ pub trait Store: Send + Sync {
     /// Lists the realms whose [usage](Self::usage) is not 0, each with its usage in bytes.
     fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>);
 
-    /// The lowest number for a new record of a stream whose protocol allows gaps in its numbers, such as a group's
-    /// envelopes. A repaired or copied store cannot know every number that the original has used, so it derives a
-    /// higher one from the clock.
-    fn first_seq(&self) -> u64 {
-        1
-    }
+    // Control records, the directory and health: every store needs these.
+    // -------------------------------------------------------------------
 
     /// The partition's records with `from <= key`, up to and including the one with which the total size of keys and
     /// values reaches `bytes_max`.
     fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>);
-
-    /// Every record of the partition.
-    fn load(&self, partition: Partition, done: Done<Records>) {
-        self.scan(partition, Vec::new(), usize::MAX, done);
-    }
 
     /// The value of one control record, or `None` if there is no such record.
     fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>);
@@ -185,6 +161,44 @@ pub trait Store: Send + Sync {
 
     /// Lists the partitions that hold a record and whose name starts with `prefix`.
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>);
+
+    /// Durably makes `owner` the owner of each directory name in `keys` that has none yet. Answers with the
+    /// [`Partition::name`] of each name's resulting owner, in order.
+    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>);
+
+    /// The directory entry of each name, in order.
+    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>);
+
+    /// Every directory entry of a kind, ascending by name. This call blocks. It is meant for the relay's start, when it
+    /// fills its cache of the directory.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
+
+    /// Whether the store is working, and if not, why.
+    fn health(&self) -> Health;
+
+    // Only for a store that several nodes share, or that asks a database.
+    // -------------------------------------------------------------------
+
+    /// Takes over a stream for writing, and returns its [`Self::head`]. The owner of the stream's realm calls this
+    /// before its first use of the stream under this generation, and again after [`StoreError::Unknown`].
+    ///
+    /// A store that several nodes share first makes the stream's end final, so that no earlier write lands late. On
+    /// such a store, `take` is the only read that may change a stream. Without a `take` before it, the last records
+    /// that a read returns may be ones that are never acknowledged. A former owner's deletion can still land after a
+    /// `take`.
+    fn take(&self, _realm: RealmId, stream: Stream, _generation: Generation, done: Done<Option<u64>>) {
+        self.head(stream, done);
+    }
+
+    /// The directory entries that `names` selects, in no order. The default filters [`Self::directory`], which blocks,
+    /// so a store that does not keep its directory in memory must override this method.
+    fn names(&self, names: Names, done: Done<Vec<DirectoryEntry>>) {
+        let all = self.directory(names.kind());
+        done(all.map(|all| all.into_iter().filter(|entry| names.contains(entry)).collect()));
+    }
 
     /// As [`Store::partitions`], except that the store may leave out those that the caller does not want. That helps
     /// where each listed partition costs a request.
@@ -199,35 +213,102 @@ pub trait Store: Send + Sync {
         self.partitions(prefix, after, max, done);
     }
 
-    /// Durably makes `owner` the owner of each directory name in `keys` that has none yet. Answers with the
-    /// [`Partition::name`] of each name's resulting owner, in order.
-    fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>);
-
-    /// The directory entry of each name, in order.
-    fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>);
-
-    /// The directory entries that `names` selects, in no order. The default filters [`Self::directory`], which blocks,
-    /// so a store that does not keep its directory in memory must override this method.
-    fn names(&self, names: Names, done: Done<Vec<DirectoryEntry>>) {
-        let all = self.directory(names.kind());
-        done(all.map(|all| all.into_iter().filter(|entry| names.contains(entry)).collect()));
+    /// A handle on the store whose reads count as those of `realm`, even if they name only a stream or a directory
+    /// key. `None` if the store does not divide its capacity between realms.
+    fn for_realm(&self, _realm: &RealmId) -> Option<Box<dyn Store>> {
+        None
     }
 
-    /// Every directory entry of a kind, ascending by name. This call blocks. It is meant for the relay's start, when it
-    /// fills its cache of the directory.
-    ///
-    /// # Errors
-    /// If the directory cannot be read.
-    fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
+    /// A handle that finds out where a stream's records are only once, when it first lists or reads the stream. Its
+    /// later reads may therefore miss newer records. It remembers every such stream until it is dropped. `None` if that
+    /// would save no request.
+    fn pinned(&self) -> Option<Box<dyn Store>> {
+        None
+    }
 
-    /// Whether the store is working, and if not, why.
-    fn health(&self) -> Health;
+    /// The store's connections to its database: how many are open, and how many of those are in use.
+    fn connections(&self) -> (usize, usize) {
+        (0, 0)
+    }
 
     /// Why requests have just failed, as text for an operator that contains no stored data. A [`StoreError`] says only
     /// whether a request took effect, and [`StoreError::explain`] adds this cause to it.
     fn cause(&self) -> Option<String> {
         self.health().problem().map(str::to_owned)
     }
+
+    /// Whether the database is known to train compression dictionaries on the store's rows. They can keep deleted
+    /// text, and a migration turns them off. Answers without a request to the database.
+    fn trains_dictionaries(&self) -> bool {
+        false
+    }
+
+    // Only for backups and restores of a running relay.
+    // -------------------------------------------------
+
+    /// Takes a snapshot of the whole store at this moment. That is quick, because nothing is copied yet.
+    ///
+    /// # Errors
+    /// [`StoreError::NotCommitted`] if the store cannot take one.
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
+        Err(StoreError::NotCommitted)
+    }
+
+    /// The store as it is at this moment. The result refuses writes, and its reads block. Deleted data stays on the
+    /// disk until it is dropped. If the store needs that space back, the result's [`Store::health`] says so, and its
+    /// reads of records fail.
+    ///
+    /// # Errors
+    /// [`StoreError::NotCommitted`] if the store cannot do that.
+    fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
+        Err(StoreError::NotCommitted)
+    }
+
+    /// Deletes a stream's records and forgets its head, so that its numbers can be used again. Only for restoring a realm
+    /// that nothing else reads or writes meanwhile. Blocks.
+    ///
+    /// # Errors
+    /// If the reset may be incomplete, or the store does not support it. The call can be repeated.
+    fn reset(&self, _realm: &RealmId, _stream: Stream, _generation: Generation) -> Result<(), StoreError> {
+        Err(StoreError::NotCommitted)
+    }
+
+    /// The lowest number for a new record of a stream whose protocol allows gaps in its numbers, such as a group's
+    /// envelopes. A repaired or copied store cannot know every number that the original has used, so it derives a
+    /// higher one from the clock.
+    fn first_seq(&self) -> u64 {
+        1
+    }
+
+    /// Like [`Store::head`], but counts only the numbers that this stream has used. It ignores the
+    /// [floor](Kind::floor), which stands in for removed streams of the same kind. A store that cannot tell the two
+    /// apart answers as [`Store::head`] does.
+    fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.head(stream, done);
+    }
+
+    /// The outline of the stream's records up to the number `last`. `None` if the store would have to read the
+    /// stream's whole index for it.
+    fn outline(&self, _stream: Stream, _last: u64, done: Done<Option<Outline>>) {
+        done(Ok(None));
+    }
+
+    /// A value that differs once the stream's record with the number `seq` has been written anew, as by a restore.
+    /// `None` if the store cannot tell.
+    fn origin_of(&self, _stream: Stream, _seq: u64, done: Done<Option<Hash>>) {
+        done(Ok(None));
+    }
+
+    /// The store's [`Timelines`]. Only the embedded store has any, and not its [frozen](Self::freeze) view. Blocks.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    fn timelines(&self) -> Result<Timelines, StoreError> {
+        Ok(Timelines::new())
+    }
+
+    // Only for a store that frees or erases deleted data itself.
+    // ----------------------------------------------------------
 
     /// Waits for the background work that frees the space of deleted records. This call blocks, so it is for operators'
     /// commands.
@@ -253,71 +334,6 @@ pub trait Store: Send + Sync {
         None
     }
 
-    /// Adds the store's own metrics to the page.
-    fn metrics(&self, _page: &mut Page) {}
-
-    /// The store's connections to its database: how many are open, and how many of those are in use.
-    fn connections(&self) -> (usize, usize) {
-        (0, 0)
-    }
-
-    /// Takes a snapshot of the whole store at this moment. That is quick, because nothing is copied yet.
-    ///
-    /// # Errors
-    /// [`StoreError::NotCommitted`] if the store cannot take one.
-    fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
-        Err(StoreError::NotCommitted)
-    }
-
-    /// Like [`Store::head`], but counts only the numbers that this stream has used. It ignores the
-    /// [floor](Kind::floor), which stands in for removed streams of the same kind. A store that cannot tell the two
-    /// apart answers as [`Store::head`] does.
-    fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.head(stream, done);
-    }
-
-    /// The outline of the stream's records up to the number `last`. `None` if the store would have to read the
-    /// stream's whole index for it.
-    fn outline(&self, _stream: Stream, _last: u64, done: Done<Option<Outline>>) {
-        done(Ok(None));
-    }
-
-    /// A value that differs once the stream's record with the number `seq` has been written anew, as by a restore.
-    /// `None` if the store cannot tell.
-    fn origin_of(&self, _stream: Stream, _seq: u64, done: Done<Option<Hash>>) {
-        done(Ok(None));
-    }
-
-    /// A handle that finds out where a stream's records are only once, when it first lists or reads the stream. Its
-    /// later reads may therefore miss newer records. It remembers every such stream until it is dropped. `None` if that
-    /// would save no request.
-    fn pinned(&self) -> Option<Box<dyn Store>> {
-        None
-    }
-
-    /// The store as it is at this moment. The result refuses writes, and its reads block. Deleted data stays on the
-    /// disk until it is dropped. If the store needs that space back, the result's [`Store::health`] says so, and its
-    /// reads of records fail.
-    ///
-    /// # Errors
-    /// [`StoreError::NotCommitted`] if the store cannot do that.
-    fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
-        Err(StoreError::NotCommitted)
-    }
-
-    /// The store's [`Timelines`]. Only the embedded store has any, and not its [frozen](Self::freeze) view. Blocks.
-    ///
-    /// # Errors
-    /// If they cannot be read.
-    fn timelines(&self) -> Result<Timelines, StoreError> {
-        Ok(Timelines::new())
-    }
-
-    /// Returns `false` if `realm` is known to own no directory entry of the [`UNLISTED_KINDS`]. Blocks.
-    fn may_own_unlisted_names(&self, _realm: &RealmId) -> bool {
-        true
-    }
-
     /// Notes that clients are being served, even if they make no requests to the store. Its background work then
     /// slows down for a few seconds.
     fn note_clients(&self) {}
@@ -326,20 +342,24 @@ pub trait Store: Send + Sync {
     /// store's disk. The store ends backups if that frees enough.
     fn note_refusal(&self, _needed_bytes: u64) {}
 
+    // Shortcuts and reports, whose defaults suit any store.
+    // -----------------------------------------------------
+
+    /// Every record of the partition.
+    fn load(&self, partition: Partition, done: Done<Records>) {
+        self.scan(partition, Vec::new(), usize::MAX, done);
+    }
+
+    /// Returns `false` if `realm` is known to own no directory entry of the [`UNLISTED_KINDS`]. Blocks.
+    fn may_own_unlisted_names(&self, _realm: &RealmId) -> bool {
+        true
+    }
+
+    /// Adds the store's own metrics to the page.
+    fn metrics(&self, _page: &mut Page) {}
+
     /// The store's format or schema version, if it has one. Answers without a request to the database.
     fn version(&self) -> Option<Version> {
-        None
-    }
-
-    /// Whether the database is known to train compression dictionaries on the store's rows. They can keep deleted
-    /// text, and a migration turns them off. Answers without a request to the database.
-    fn trains_dictionaries(&self) -> bool {
-        false
-    }
-
-    /// A handle on the store whose reads count as those of `realm`, even if they name only a stream or a directory
-    /// key. `None` if the store does not divide its capacity between realms.
-    fn for_realm(&self, _realm: &RealmId) -> Option<Box<dyn Store>> {
         None
     }
 }
