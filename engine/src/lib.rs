@@ -12,21 +12,22 @@
 //! In the example, a client greets a shard:
 //!
 //! ```
-//! # use drover_engine::core::effects::CodeCheck;
+//! # use drover_engine::core::effects::{SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects};
 //! # use drover_engine::core::wake::Wake;
 //! # use drover_engine::core::{CloseHow, CloseReason, Mail, Migration, Request, Ticket};
 //! # use drover_engine::Cause;
 //! use bytes::Bytes;
+//! use drover_engine::core::effects::{ConnectionEffects, SingleNode};
 //! use drover_engine::core::outbox::{Outbound, Room};
 //! use drover_engine::weald::{self, Challenges, Weald};
-//! use drover_engine::{Config, ConnId, Directory, Effects, Now, Peer, Shard};
+//! use drover_engine::{Config, ConnId, Directory, Now, Peer, Shard};
 //! use drover_wire::weald::frame::Frame;
 //! use std::sync::Arc;
 //!
 //! /// A host that collects what the shard sends.
 //! struct Sent(Vec<Bytes>);
 //!
-//! impl Effects for Sent {
+//! impl ConnectionEffects for Sent {
 //!     fn room(&mut self, _: ConnId) -> Room {
 //!         Room::ALL
 //!     }
@@ -37,16 +38,28 @@
 //!     // A greeting needs none of the other methods, so they do nothing here.
 //! #   fn media(&mut self, _: ConnId, _: &Bytes) {}
 //! #   fn watch_room(&mut self, _: ConnId) {}
+//! #   fn watch_written(&mut self, _: ConnId) {}
 //! #   fn close(&mut self, _: ConnId, _: CloseHow, _: CloseReason, _: Cause) {}
-//! #   fn request(&mut self, _: Ticket, _: Request) {}
+//! #   fn close_with(&mut self, _: ConnId, _: CloseHow, _: CloseReason, _: u16, _: Cause) {}
 //! #   fn ping(&mut self, _: ConnId) {}
 //! #   fn resume(&mut self, _: ConnId) {}
 //! #   fn authenticated(&mut self, _: ConnId) {}
+//! #   fn message_limit(&mut self, _: ConnId, _: usize) {}
+//! }
+//!
+//! // This host has no cluster. Its traits for the store and the other jobs are left out here.
+//! impl SingleNode for Sent {}
+//! # impl StreamEffects for Sent {}
+//! # impl TenantEffects for Sent {}
+//! # impl StoreEffects for Sent {
+//! #   fn request(&mut self, _: Ticket, _: Request) {}
+//! # }
+//! # impl ThreadEffects for Sent {
 //! #   fn migrate(&mut self, _: ConnId, _: usize, _: Box<Migration>) {}
 //! #   fn post(&mut self, _: usize, _: Mail) {}
 //! #   fn wake(&mut self, _: Vec<Wake>) {}
-//! #   fn offload(&mut self, _: Ticket, _: CodeCheck) -> bool { false }
-//! }
+//! #   fn offload(&mut self, _: Ticket, _: Box<dyn SlowCheck>) -> bool { false }
+//! # }
 //!
 //! let config = Arc::new(Config::default());
 //! let directory = Arc::new(Directory::default());

@@ -94,12 +94,12 @@ impl Shard {
         self.with(self.speaks(conn), |r| r.oversize(now, conn, fx));
     }
 
-    /// Reports that the output which was queued before [`Effects::watch_written`] has been handed to the kernel.
+    /// Reports that the output which was queued before [`watch_written`](crate::core::effects::ConnectionEffects::watch_written) has been handed to the kernel.
     pub fn written<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
         self.with(self.speaks(conn), |r| r.written(now, conn, fx));
     }
 
-    /// The answer to [`Effects::request`].
+    /// The answer to [`request`](crate::core::effects::StoreEffects::request).
     pub fn stored<E: Effects>(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut E) {
         self.with(ticket.protocol(), |r| r.stored(now, ticket, answer, fx));
     }

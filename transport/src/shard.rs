@@ -6,7 +6,7 @@
 //! | [`turn`], [`schedule`], [`output`], [`timers`] | one turn of the loop; fairness in reading, and in writing; deadlines |
 //! | [`accept`], [`input`], [`write`](mod@write) | from a new socket to an open connection; from socket to engine; from outbox to socket |
 //! | [`logins`] | the order of handshakes, when more clients log in than the shard has time for |
-//! | [`io`], [`effects`] | a shard's connections and queues; the engine's effects on them and on the store |
+//! | [`io`], [`effects`], [`deferred`] | a shard's connections and queues; the engine's effects on them and on the store; the events that follow |
 //! | [`flush`], [`close`], [`liveness`] | when queued output is written, and what follows; ending a connection; finding dead peers |
 //! | [`media`], [`hold`], [`pressure`] | a MEDIA frame's way to its recipient; which frames wait for others under load; how long they wait |
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
@@ -21,6 +21,7 @@ mod channels;
 mod close;
 pub(crate) mod cluster;
 pub(crate) mod connection;
+mod deferred;
 pub(crate) mod effects;
 #[cfg(test)]
 pub(crate) mod fake;

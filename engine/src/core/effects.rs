@@ -9,6 +9,7 @@ use crate::core::wake::Wake;
 use crate::core::{Caller, Destination, Mail, Migration, Request, invariant};
 use bytes::Bytes;
 use drover_storage::RealmId;
+use std::any::Any;
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,19 +35,25 @@ pub enum CloseReason {
     Shutdown,
 }
 
-/// A check of a one-time code against its hash, which is too expensive for a shard's thread.
-#[derive(Clone, Debug)]
-pub struct CodeCheck {
-    /// The invite code to check, as its twelve symbols in canonical form.
-    pub code: [u8; 12],
-    /// The invite's token, which salts the hash.
-    pub token: [u8; 16],
-    /// The hash that the right code has.
-    pub code_hash: [u8; 32],
+/// A check that is too expensive for a shard's thread, such as that of a password's hash.
+pub trait SlowCheck: Any + Send {
+    /// Does the work, and returns whether the check has passed.
+    fn run(&self) -> bool;
 }
 
-/// The operations that a shard can request of its host.
-pub trait Effects {
+/// The operations that a shard can request of its host. A host implements the traits for each job, and has this one then.
+pub trait Effects:
+    ConnectionEffects + StreamEffects + TenantEffects + StoreEffects + ThreadEffects + ClusterEffects
+{
+}
+
+impl<T: ConnectionEffects + StreamEffects + TenantEffects + StoreEffects + ThreadEffects + ClusterEffects>
+    Effects for T
+{
+}
+
+/// What a shard can do with a connection.
+pub trait ConnectionEffects {
     /// Free room in the connection's outbox; none if the connection is gone. A transport that is short of room first
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
     fn room(&mut self, conn: ConnId) -> Room;
@@ -55,16 +62,62 @@ pub trait Effects {
     /// nothing, if they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
 
+    /// Queues one framed MEDIA message in the connection's media lane ([`crate::core::outbox::Outbox::push_media`]). It
+    /// is sent ahead of the durable lane, or dropped. Does nothing if the connection is gone.
+    fn media(&mut self, conn: ConnId, message: &Bytes);
+
+    /// Asks for one [`crate::Event::Room`] once at least a quarter of the outbox is free.
+    fn watch_room(&mut self, conn: ConnId);
+
+    /// Asks for one [`super::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
+    /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
+    fn watch_written(&mut self, conn: ConnId);
+
+    /// Closes the connection; no more of its messages are delivered. [`crate::Event::Closed`] follows. The operator
+    /// sees `cause`, and the client does not.
+    fn close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, cause: Cause);
+
+    /// As [`ConnectionEffects::close`], with a close code that the protocol defines.
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, code: u16, cause: Cause);
+
+    /// Sends a WebSocket ping with an empty payload, even if the outbox is full.
+    fn ping(&mut self, conn: ConnId);
+
+    /// Resumes delivery of the connection's messages after [`crate::Flow::Pause`].
+    fn resume(&mut self, conn: ConnId);
+
+    /// Marks the connection as authenticated, so it no longer counts against its source's limit of unauthenticated
+    /// connections.
+    fn authenticated(&mut self, conn: ConnId);
+
+    /// Sets the size limit of the connection's next inbound messages.
+    fn message_limit(&mut self, conn: ConnId, bytes_max: usize);
+
+    /// Whether the peer is known to be gone. Its remaining input is still delivered, but its output is discarded.
+    fn is_lost(&self, _conn: ConnId) -> bool {
+        false
+    }
+
+    /// Reserves outbound memory for reading up to `bytes` from the store, replacing the connection's previous
+    /// reservation. Returns how many bytes may be read; if none, ask again after [`ConnectionEffects::watch_written`]. Reserve 0
+    /// once the read completes.
+    fn reserve(&mut self, _conn: ConnId, bytes: usize) -> usize {
+        bytes
+    }
+}
+
+/// The further streams and the datagrams of a connection, as on QUIC. The defaults are those of a connection without any.
+pub trait StreamEffects: ConnectionEffects {
     /// Opens a transport stream for `stream`, labelled `name`, and sends `first` on it. Does nothing on a connection
     /// without streams.
     fn open_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _name: [u8; 32], _first: Outbound) {}
 
-    /// [`Effects::room`] for one stream.
+    /// [`ConnectionEffects::room`] for one stream.
     fn room_on(&mut self, conn: ConnId, _stream: StreamNumber) -> Room {
         self.room(conn)
     }
 
-    /// [`Effects::send`] on one stream. Messages keep their order within a stream only.
+    /// [`ConnectionEffects::send`] on one stream. Messages keep their order within a stream only.
     fn send_on(&mut self, conn: ConnId, _stream: StreamNumber, _lane: Lane, out: Outbound) -> bool {
         self.send(conn, out)
     }
@@ -80,59 +133,10 @@ pub trait Effects {
     fn datagram(&mut self, _conn: ConnId, _message: &Bytes) -> bool {
         false
     }
+}
 
-    /// Queues one framed MEDIA message in the connection's media lane ([`crate::core::outbox::Outbox::push_media`]). It
-    /// is sent ahead of the durable lane, or dropped. Does nothing if the connection is gone.
-    fn media(&mut self, conn: ConnId, message: &Bytes);
-
-    /// Asks for one [`crate::Event::Room`] once at least a quarter of the outbox is free.
-    fn watch_room(&mut self, conn: ConnId);
-
-    /// Closes the connection; no more of its messages are delivered. [`crate::Event::Closed`] follows. The operator
-    /// sees `cause`, and the client does not.
-    fn close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, cause: Cause);
-
-    /// Sends a WebSocket ping with an empty payload, even if the outbox is full.
-    fn ping(&mut self, conn: ConnId);
-
-    /// Resumes delivery of the connection's messages after [`crate::Flow::Pause`].
-    fn resume(&mut self, conn: ConnId);
-
-    /// Marks the connection as authenticated, so it no longer counts against its source's limit of unauthenticated
-    /// connections.
-    fn authenticated(&mut self, conn: ConnId);
-
-    /// Moves the connection to another shard with its socket, TLS and framing state. Its id on this shard becomes
-    /// invalid.
-    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>);
-
-    /// Posts a message to another shard (or to this one, to be handled in a later turn).
-    fn post(&mut self, shard: usize, message: Mail);
-
-    /// Has another node serve the connection, starting with [`super::Rules::joined`] for `session`. The protocol on
-    /// this shard forgets the connection. If no owning node is reached, or that node goes away without closing the
-    /// connection, [`super::Rules::stranded`] is called on this shard. Called only for a realm that, according to the
-    /// [`Placement`](crate::core::Placement), this node does not serve.
-    fn forward(&mut self, _conn: ConnId, _to: Destination, _session: Bytes) {
-        invariant::violated("Effects::forward is not implemented");
-    }
-
-    /// Sends a request to the ticket's protocol on another node. [`super::Rules::replied`] follows exactly once, within
-    /// a bounded time and never within this call. A shard's calls for one slot arrive in order, if they arrive.
-    fn call(&mut self, _ticket: Ticket, _to: Destination, _request: Bytes) {
-        invariant::violated("Effects::call is not implemented");
-    }
-
-    /// Answers another node's request. It must be called on the shard whose [`super::Rules::called`] got the request.
-    fn reply(&mut self, _caller: Caller, _reply: Bytes) {
-        invariant::violated("Effects::reply is not implemented");
-    }
-
-    /// As [`Effects::close`], with a close code that the protocol defines.
-    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16, cause: Cause) {
-        self.close(conn, how, reason, cause);
-    }
-
+/// What the host counts for each tenant. The defaults are those of a host that counts nothing.
+pub trait TenantEffects {
     /// Tells the operator of a refused request. It sends nothing to the client.
     fn refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
 
@@ -149,39 +153,67 @@ pub trait Effects {
     fn count_for(&mut self, _conn: ConnId, _tenant: &RealmId, _has_neighbours: bool) -> bool {
         true
     }
+}
 
-    /// Asks for one [`super::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
-    /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
-    fn watch_written(&mut self, _conn: ConnId) {}
-
-    /// Whether the peer is known to be gone. Its remaining input is still delivered, but its output is discarded.
-    fn is_lost(&self, _conn: ConnId) -> bool {
-        false
-    }
-
-    /// Reserves outbound memory for reading up to `bytes` from the store, replacing the connection's previous
-    /// reservation. Returns how many bytes may be read; if none, ask again after [`Effects::watch_written`]. Reserve 0
-    /// once the read completes.
-    fn reserve(&mut self, _conn: ConnId, bytes: usize) -> usize {
-        bytes
-    }
-
-    /// Sets the size limit of the connection's next inbound messages.
-    fn message_limit(&mut self, _conn: ConnId, _bytes_max: usize) {}
-
+/// Requests to the store.
+pub trait StoreEffects {
     /// Hands a request to a store. It is answered through [`crate::Shard::stored`], never within the call.
     fn request(&mut self, ticket: Ticket, request: Request);
 
-    /// As [`Effects::request`], for a read that serves `realm` but need not name it, such as one of a stream. A database
+    /// As [`StoreEffects::request`], for a read that serves `realm` but need not name it, such as one of a stream. A database
     /// counts the read against that realm's shares.
     fn read_for(&mut self, _realm: &RealmId, ticket: Ticket, request: Request) {
         self.request(ticket, request);
     }
+}
+
+/// Work for the other shards and threads of this node.
+pub trait ThreadEffects {
+    /// Moves the connection to another shard with its socket, TLS and framing state. Its id on this shard becomes
+    /// invalid.
+    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>);
+
+    /// Posts a message to another shard (or to this one, to be handled in a later turn).
+    fn post(&mut self, shard: usize, message: Mail);
 
     /// Queues push notifications for absent devices, without waiting for their delivery. Called only if push is on.
     fn wake(&mut self, wakes: Vec<Wake>);
 
-    /// Checks an invite code against its hash on another thread; answered by [`crate::Event::Offloaded`]. Returns
-    /// `false` if too many checks are running.
-    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool;
+    /// Runs a check on another thread; answered by [`crate::Event::Offloaded`]. Returns `false` if too many checks are
+    /// running.
+    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool;
+}
+
+/// Work for other nodes. A host without a cluster implements [`SingleNode`] instead.
+pub trait ClusterEffects {
+    /// Has another node serve the connection, starting with [`super::Rules::joined`] for `session`. The protocol on
+    /// this shard forgets the connection. If no owning node is reached, or that node goes away without closing the
+    /// connection, [`super::Rules::stranded`] is called on this shard. Called only for a realm that, according to the
+    /// [`Placement`](crate::core::Placement), this node does not serve.
+    fn forward(&mut self, conn: ConnId, to: Destination, session: Bytes);
+
+    /// Sends a request to the ticket's protocol on another node. [`super::Rules::replied`] follows exactly once, within
+    /// a bounded time and never within this call. A shard's calls for one slot arrive in order, if they arrive.
+    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes);
+
+    /// Answers another node's request. It must be called on the shard whose [`super::Rules::called`] got the request.
+    fn reply(&mut self, caller: Caller, reply: Bytes);
+}
+
+/// A host that is no part of a cluster. It never gives a protocol a [`Placement`](crate::core::Placement), so every
+/// realm is its own, and no protocol has work for another node.
+pub trait SingleNode {}
+
+impl<T: SingleNode> ClusterEffects for T {
+    fn forward(&mut self, _: ConnId, _: Destination, _: Bytes) {
+        invariant::violated("a single node has forwarded a connection");
+    }
+
+    fn call(&mut self, _: Ticket, _: Destination, _: Bytes) {
+        invariant::violated("a single node has called another");
+    }
+
+    fn reply(&mut self, _: Caller, _: Bytes) {
+        invariant::violated("a single node has answered another");
+    }
 }

@@ -122,7 +122,7 @@ pub enum Flow {
     /// The next message may be delivered, but this one was answered with an ERROR. The transport's scheduler counts it
     /// as unproductive work of the connection.
     Refused,
-    /// The transport stops reading the connection until [`crate::Effects::resume`] (backpressure).
+    /// The transport stops reading the connection until [`resume`](crate::core::effects::ConnectionEffects::resume) (backpressure).
     Pause,
 }
 
@@ -167,12 +167,12 @@ pub enum Event {
         /// The connection.
         conn: ConnId,
     },
-    /// The outbox has drained after [`crate::Effects::watch_room`].
+    /// The outbox has drained after [`watch_room`](crate::core::effects::ConnectionEffects::watch_room).
     Room {
         /// The connection.
         conn: ConnId,
     },
-    /// An offloaded computation is done ([`crate::Effects::offload`]).
+    /// An offloaded computation is done ([`offload`](crate::core::effects::ThreadEffects::offload)).
     Offloaded {
         /// The computation's ticket.
         ticket: Ticket,

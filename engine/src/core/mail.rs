@@ -72,7 +72,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// Wraps a session of `protocol` for [`crate::Effects::migrate`].
+    /// Wraps a session of `protocol` for [`migrate`](crate::core::effects::ThreadEffects::migrate).
     pub fn new(protocol: Protocol, session: Box<impl Any + Send + Sync>) -> Box<Self> {
         Box::new(Self { protocol, session })
     }

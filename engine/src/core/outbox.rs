@@ -59,13 +59,13 @@ impl Room {
         cost: COST_MAX,
     };
 
-    /// Whether at least a quarter of the outbox is free: what [`crate::Effects::watch_room`] waits for.
+    /// Whether at least a quarter of the outbox is free: what [`watch_room`](crate::core::effects::ConnectionEffects::watch_room) waits for.
     pub fn is_quarter(self) -> bool {
         self.messages >= MESSAGES_MAX / 4 && self.cost >= COST_MAX / 4
     }
 
     /// Whether at least half of the outbox is free. With less, the transport writes to the socket before it answers
-    /// `Effects::room`.
+    /// `ConnectionEffects::room`.
     pub fn is_half(self) -> bool {
         self.messages >= MESSAGES_MAX / 2 && self.cost >= COST_MAX / 2
     }

@@ -19,23 +19,61 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 ///
 /// A protocol is called only for its own connections, tickets and mail. An event may name a connection that has already
 /// closed or moved; [`crate::core::Connections`] then finds no session.
+///
+/// A new protocol needs only the seven methods without a default. The others are grouped by the feature that needs them.
 #[allow(unused_variables)]
 pub trait Rules: Send {
+    // Every protocol needs these.
+    // ---------------------------
+
     /// This protocol's id, by which the shard routes connections, mail and the answers to requests to it.
     fn protocol(&self) -> Protocol;
 
     /// A front end has finished its handshake.
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects);
 
-    /// A connection has moved here after [`Effects::migrate`].
-    fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
-
     /// Handles one whole inbound message.
     fn message(&mut self, now: Now, conn: ConnId, message: Inbound, fx: &mut dyn Effects) -> Flow;
 
-    /// Shows the protocol short messages that will probably be the connection's next, so that it can prepare for them
-    /// together. This must affect nothing but speed.
-    fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {}
+    /// The connection is gone.
+    fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects);
+
+    /// The answer to [`request`](crate::core::effects::StoreEffects::request).
+    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects);
+
+    /// The relay shuts down: finish what is in flight and close every connection.
+    fn drain(&mut self, now: Now, fx: &mut dyn Effects);
+
+    /// After [`Rules::drain`]: whether nothing is left to wait for.
+    fn drained(&self) -> bool;
+
+    // Timers, batches and long computations: most protocols need the first three.
+    // ---------------------------------------------------------------------------
+
+    /// The monotonic time at which [`Rules::tick`] is due.
+    fn next_wake_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Runs the timers that are due. May be called early.
+    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// Called once per turn, before the outboxes are written: the time to submit the open batch.
+    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// Whether a long computation waits for [`Rules::work`].
+    fn has_work(&self) -> bool {
+        false
+    }
+
+    /// Does one short slice of a long computation.
+    fn work(&mut self, now: Now, fx: &mut dyn Effects) {}
+
+    /// The answer to [`offload`](crate::core::effects::ThreadEffects::offload): whether the check has passed.
+    fn offloaded(&mut self, now: Now, ticket: Ticket, has_passed: bool, fx: &mut dyn Effects) {}
+
+    // Further events of a connection. The defaults suit a protocol that ignores them.
+    // -------------------------------------------------------------------------------
 
     /// Handles a ping. `pong` is the answer to send, with its WebSocket header. By default the pong is dropped if the
     /// outbox is full.
@@ -81,23 +119,35 @@ pub trait Rules: Send {
         fx.close(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
     }
 
-    /// The connection is gone.
-    fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects);
-
-    /// The outbox has room after [`Effects::watch_room`].
+    /// The outbox has room after [`watch_room`](crate::core::effects::ConnectionEffects::watch_room).
     fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// What was queued before [`Effects::watch_written`] has been handed to the kernel.
+    /// What was queued before [`watch_written`](crate::core::effects::ConnectionEffects::watch_written) has been handed to the kernel.
     fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// The answer to [`Effects::request`].
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects);
+    /// Shows the protocol short messages that will probably be the connection's next, so that it can prepare for them
+    /// together. This must affect nothing but speed.
+    fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {}
 
-    /// The answer to [`Effects::offload`]: whether the invite code `matches` its hash.
-    fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {}
+    // Only for a protocol whose connections or realms span shards.
+    // ------------------------------------------------------------
+
+    /// A connection has moved here after [`migrate`](crate::core::effects::ThreadEffects::migrate).
+    fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
 
     /// Mail from a shard or from another thread.
     fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {}
+
+    // Only for a protocol whose realms the operator can list, restore or import while the relay runs.
+    // -----------------------------------------------------------------------------------------------
+
+    /// The realm of a connection, if it has one that the operator may see.
+    fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
+        None
+    }
+
+    /// Adds the connections for which [`Rules::realm_of`] gives this realm.
+    fn connections_of(&self, realm: &RealmId, conns: &mut Vec<ConnId>) {}
 
     /// Keeps a realm out of memory until [`Rules::release`], so that another thread can write to it. Calls `reply` with
     /// `true` once none of the realm's writes is in flight, or with `false` if the caller has to ask again.
@@ -107,6 +157,9 @@ pub trait Rules: Send {
 
     /// Ends a [`Rules::lock`], if there is one. The realm is read from the store on its next use.
     fn release(&mut self, now: Now, realm: RealmId, fx: &mut dyn Effects) {}
+
+    // Only for a protocol that runs in a cluster.
+    // -------------------------------------------
 
     /// Reports a change in which realms this node serves. On a shared store it is also called at the start, before any
     /// other event. A realm that is no longer served here under the same generation stops: it starts no further write,
@@ -126,15 +179,7 @@ pub trait Rules: Send {
     /// Adds to `slots` the cluster slots of the realms in which clients have a realtime call.
     fn realtime_slots(&self, now: Now, slots: &mut SlotSet) {}
 
-    /// The realm of a connection, if it has one that the operator may see.
-    fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
-        None
-    }
-
-    /// Adds the connections for which [`Rules::realm_of`] gives this realm.
-    fn connections_of(&self, realm: &RealmId, conns: &mut Vec<ConnId>) {}
-
-    /// Another node has [forwarded](Effects::forward) a connection, for a slot that is served here. `session` may be
+    /// Another node has [forwarded](crate::core::effects::ClusterEffects::forward) a connection, for a slot that is served here. `session` may be
     /// malformed.
     fn joined(&mut self, now: Now, conn: ConnId, session: Bytes, fx: &mut dyn Effects) {
         fx.close(
@@ -156,38 +201,13 @@ pub trait Rules: Send {
         );
     }
 
-    /// An RPC from another node ([`Effects::call`]), to be answered once with [`Effects::reply`]. One for a slot
+    /// An RPC from another node ([`call`](crate::core::effects::ClusterEffects::call)), to be answered once with [`reply`](crate::core::effects::ClusterEffects::reply). One for a slot
     /// arrives only while that is served here. `request` may be malformed.
     fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         fx.reply(caller, Bytes::new());
     }
 
-    /// The outcome of [`Effects::call`]. An empty reply means that the other node could not decode the request, or does
+    /// The outcome of [`call`](crate::core::effects::ClusterEffects::call). An empty reply means that the other node could not decode the request, or does
     /// not handle it.
     fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {}
-
-    /// The monotonic time at which [`Rules::tick`] is due.
-    fn next_wake_ms(&self) -> Option<u64> {
-        None
-    }
-
-    /// Runs the timers that are due. May be called early.
-    fn tick(&mut self, now: Now, fx: &mut dyn Effects) {}
-
-    /// Whether a long computation waits for [`Rules::work`].
-    fn has_work(&self) -> bool {
-        false
-    }
-
-    /// Does one short slice of a long computation.
-    fn work(&mut self, now: Now, fx: &mut dyn Effects) {}
-
-    /// Called once per turn, before the outboxes are written: the time to submit the open batch.
-    fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {}
-
-    /// The relay shuts down: finish what is in flight and close every connection.
-    fn drain(&mut self, now: Now, fx: &mut dyn Effects);
-
-    /// After [`Rules::drain`]: whether nothing is left to wait for.
-    fn drained(&self) -> bool;
 }

@@ -2,7 +2,7 @@
 //! stream delays no other. On every other front end all streams share the connection's outbox.
 //!
 //! A *stream* here is a sequence of outbound messages that the protocol names with a `StreamNumber`. When the peer
-//! falls too far behind, the protocol may *restart* a stream (`Effects::restart_stream`), which drops its backlog.
+//! falls too far behind, the protocol may *restart* a stream (`StreamEffects::restart_stream`), which drops its backlog.
 
 use super::outbox::{COST_MAX, MESSAGES_MAX, Outbound, Room, cost};
 use bytes::Bytes;
@@ -22,14 +22,14 @@ pub struct StreamNumber(pub u32);
 /// backlog, and whether it may begin a separate QUIC stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// A newly arrived message, which `Effects::restart_stream` drops. If the earlier messages with its `StreamNumber`
+    /// A newly arrived message, which `StreamEffects::restart_stream` drops. If the earlier messages with its `StreamNumber`
     /// were sent among the connection's other messages, the transport may move to a separate QUIC stream, starting with
     /// this one.
     Live,
-    /// A replayed message, which `Effects::restart_stream` drops. It travels on the same QUIC stream as the previous
+    /// A replayed message, which `StreamEffects::restart_stream` drops. It travels on the same QUIC stream as the previous
     /// message with its `StreamNumber`.
     Replay,
-    /// A message that the peer could not fetch again if it were lost. `Effects::restart_stream` keeps it, and messages
+    /// A message that the peer could not fetch again if it were lost. `StreamEffects::restart_stream` keeps it, and messages
     /// of the other lanes cannot take its room in the queue.
     Essential,
 }

@@ -1,4 +1,4 @@
-//! A push notification for an absent device, as [`crate::Effects::wake`] takes it.
+//! A push notification for an absent device, as [`wake`](crate::core::effects::ThreadEffects::wake) takes it.
 
 use drover_storage::RealmId;
 use std::fmt;

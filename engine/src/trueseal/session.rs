@@ -68,7 +68,7 @@ pub(super) struct Session {
     pub(super) is_forwarded: bool,
 }
 
-/// Frames for one [`Effects::send`].
+/// Frames for one [`send`](crate::core::effects::ConnectionEffects::send).
 #[derive(Default)]
 pub(super) struct FrameBatch {
     bytes: Vec<u8>,

@@ -29,9 +29,9 @@ pub(crate) mod wake;
 pub(crate) mod wrap;
 
 use crate::core::budget::Sliding;
-use crate::core::effects::CodeCheck;
 use crate::core::outbox::Outbound;
 use crate::core::{Cause, ConnId, ConnPhase};
+use crate::weald::code::CodeCheck;
 use crate::weald::connection::FetchedPackages;
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Part};

@@ -1,10 +1,12 @@
 //! The first invites of new workspaces, and the checks of codes. Hashing a code takes longer than most tests, so they
 //! share the results.
 
-use drover_engine::core::effects::CodeCheck;
+use drover_engine::core::effects::SlowCheck;
 use drover_engine::weald::bootstrap::{self, Minted};
 use drover_engine::weald::code;
+use drover_engine::weald::code::CodeCheck;
 use drover_storage::RealmId;
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock};
@@ -16,6 +18,11 @@ struct Call {
     now_ms: u64,
     first: bool,
     number: usize,
+}
+
+/// The check of an invite's code that a shard has offloaded. No protocol has another kind.
+pub(crate) fn code_check(check: Box<dyn SlowCheck>) -> CodeCheck {
+    *(check as Box<dyn Any>).downcast().expect("the check of a code")
 }
 
 /// The code, the token and the hash of a [`CodeCheck`].

@@ -5,13 +5,16 @@ use crate::cluster::{Call, Cluster};
 use crate::conn::{Conn, PING, Phase};
 use crate::store::Kind;
 use bytes::Bytes;
-use drover_engine::core::effects::CodeCheck;
+use drover_engine::core::effects::{
+    ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
+};
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
     CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
 };
-use drover_engine::{Cause, ConnId, Effects, Protocol};
+use drover_engine::weald::code::CodeCheck;
+use drover_engine::{Cause, ConnId, Protocol};
 use drover_storage::RealmId;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -233,7 +236,7 @@ impl View<'_> {
     }
 }
 
-impl Effects for View<'_> {
+impl ConnectionEffects for View<'_> {
     fn room(&mut self, id: ConnId) -> Room {
         let Some((at, conn)) = self.open(id) else {
             return Room::NONE;
@@ -261,11 +264,6 @@ impl Effects for View<'_> {
             let shed = conn.outbox.push_media(mono_ms, message.clone());
             self.out.media_shed += shed.total();
         }
-    }
-
-    fn is_lost(&self, id: ConnId) -> bool {
-        let at = self.out.by_id.get(&(self.me, id));
-        at.is_none_or(|at| self.out.conns[*at].lost)
     }
 
     fn watch_room(&mut self, id: ConnId) {
@@ -326,6 +324,29 @@ impl Effects for View<'_> {
         }
     }
 
+    fn message_limit(&mut self, _: ConnId, _: usize) {}
+
+    fn is_lost(&self, id: ConnId) -> bool {
+        let at = self.out.by_id.get(&(self.me, id));
+        at.is_none_or(|at| self.out.conns[*at].lost)
+    }
+}
+
+impl StreamEffects for View<'_> {}
+
+impl TenantEffects for View<'_> {}
+
+impl StoreEffects for View<'_> {
+    fn request(&mut self, ticket: Ticket, request: Request) {
+        self.submit(None, ticket, request);
+    }
+
+    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
+        self.submit(Some(realm), ticket, request);
+    }
+}
+
+impl ThreadEffects for View<'_> {
     fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Migration>) {
         let shard = self.sibling(shard);
         if let Some((at, conn)) = self.departing(id) {
@@ -339,6 +360,27 @@ impl Effects for View<'_> {
         self.out.letters[shard].push_back(ShardEvent::Posted(message));
     }
 
+    fn wake(&mut self, wakes: Vec<Wake>) {
+        assert!(!wakes.is_empty(), "a batch of wakes is never empty");
+        self.out.wakes.extend(wakes);
+    }
+
+    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+        if self.out.refuse_offload {
+            return false;
+        }
+        let work = Work::Code(crate::invites::code_check(check));
+        self.out.jobs.push_back(Job {
+            shard: self.me,
+            ticket,
+            work,
+            reader: None,
+        });
+        true
+    }
+}
+
+impl ClusterEffects for View<'_> {
     fn forward(&mut self, id: ConnId, to: Destination, session: Bytes) {
         let me = self.me;
         let Some((at, conn)) = self.departing(id) else {
@@ -380,32 +422,5 @@ impl Effects for View<'_> {
         cluster.crossed.replies.push(reply.clone());
         let reply = cluster.forged.clone().unwrap_or(reply);
         self.out.send_to(shard, FromPeer::Replied(ticket, Ok(reply)));
-    }
-
-    fn request(&mut self, ticket: Ticket, request: Request) {
-        self.submit(None, ticket, request);
-    }
-
-    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
-        self.submit(Some(realm), ticket, request);
-    }
-
-    fn wake(&mut self, wakes: Vec<Wake>) {
-        assert!(!wakes.is_empty(), "a batch of wakes is never empty");
-        self.out.wakes.extend(wakes);
-    }
-
-    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
-        if self.out.refuse_offload {
-            return false;
-        }
-        let work = Work::Code(check);
-        self.out.jobs.push_back(Job {
-            shard: self.me,
-            ticket,
-            work,
-            reader: None,
-        });
-        true
     }
 }

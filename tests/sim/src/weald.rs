@@ -31,11 +31,11 @@ use crate::harness::{Call, Host, Line, Progress, Scenario, Simulation, Violation
 use crate::plan::Feature;
 use bytes::Bytes;
 use client::Client;
-use drover_engine::core::effects::CodeCheck;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Answer, CloseHow, Request};
 use drover_engine::weald::Challenges;
+use drover_engine::weald::code::CodeCheck;
 use drover_engine::weald::config::{Config, Push};
 use drover_engine::weald::directory::Directory;
 use drover_engine::weald::metrics::Metrics;

@@ -69,7 +69,7 @@ pub(crate) struct Forwarding {
 pub(crate) struct Client {
     /// The client uses a multiplexer's channel, not a stream socket.
     pub(crate) is_channel: bool,
-    /// Whether the protocol can change the client's message size limit with [`Effects::message_limit`].
+    /// Whether the protocol can change the client's message size limit with [`message_limit`](drover_engine::core::effects::ConnectionEffects::message_limit).
     pub(crate) has_variable_limit: bool,
     pub(crate) features: Features,
 }
@@ -101,7 +101,7 @@ pub(crate) trait Clients: Effects {
     /// Queues messages regardless of the outbox's limits.
     fn force(&mut self, conn: ConnId, out: Outbound);
 
-    /// Like [`Effects::send_on`], but if the stream's queue is full, first writes what it can to make room. Returns
+    /// Like [`send_on`](drover_engine::core::effects::StreamEffects::send_on), but if the stream's queue is full, first writes what it can to make room. Returns
     /// whether the messages were taken.
     ///
     /// If the client is gone, they count as taken and are discarded. Otherwise only a multiplexer's channel can take
@@ -152,10 +152,10 @@ pub(crate) trait Forwarder: Send {
     /// the progress.
     fn flushed(&mut self, conn: ConnId, clients: &mut dyn Clients);
 
-    /// See [`Effects::call`].
+    /// See [`call`](drover_engine::core::effects::ClusterEffects::call).
     fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes);
 
-    /// Answers another node's call, as [`Effects::reply`] does. `None` declines the call: no protocol has seen it, so
+    /// Answers another node's call, as [`reply`](drover_engine::core::effects::ClusterEffects::reply) does. `None` declines the call: no protocol has seen it, so
     /// the caller may try elsewhere.
     fn reply(&mut self, caller: Caller, reply: Option<Bytes>);
 

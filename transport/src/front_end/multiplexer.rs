@@ -222,14 +222,14 @@ pub(crate) trait Channels {
 
 /// A channel's output besides its ordered byte stream: further streams, and datagrams.
 pub(crate) trait Streams {
-    /// See [`drover_engine::Effects::open_stream`].
+    /// See [`open_stream`](drover_engine::core::effects::StreamEffects::open_stream).
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound);
 
     /// The free capacity of the queue of one of the channel's extra outbound streams. `None` if that stream's messages
     /// go to the connection's outbox.
     fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room>;
 
-    /// See [`drover_engine::Effects::send_on`].
+    /// See [`send_on`](drover_engine::core::effects::StreamEffects::send_on).
     fn send_on(
         &mut self,
         channel: ChannelId,
@@ -239,7 +239,7 @@ pub(crate) trait Streams {
         outbox: &mut Outbox,
     ) -> bool;
 
-    /// See [`drover_engine::Effects::restart_stream`].
+    /// See [`restart_stream`](drover_engine::core::effects::StreamEffects::restart_stream).
     fn restart_stream(
         &mut self,
         channel: ChannelId,
@@ -262,10 +262,10 @@ pub(crate) trait Streams {
 
 /// The requests of this node to the node that has a guest's socket. A *guest* is a connection that was forwarded here.
 pub(crate) trait Guests {
-    /// See [`drover_engine::Effects::message_limit`].
+    /// See [`message_limit`](drover_engine::core::effects::ConnectionEffects::message_limit).
     fn set_message_limit(&mut self, channel: ChannelId, bytes_max: usize);
 
-    /// See [`drover_engine::Effects::watch_written`].
+    /// See [`watch_written`](drover_engine::core::effects::ConnectionEffects::watch_written).
     fn watch_written(&mut self, channel: ChannelId);
 
     /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The shard

@@ -135,7 +135,7 @@ impl OutboundLimit {
     }
 
     /// Reserves memory for reading up to `wanted` bytes from the store for a connection, in place of its earlier
-    /// reservation. Returns the bytes granted. See [`drover_engine::Effects::reserve`].
+    /// reservation. Returns the bytes granted. See [`reserve`](drover_engine::core::effects::ConnectionEffects::reserve).
     pub(crate) fn reserve(
         &self,
         usage: &mut OutboundUsage,

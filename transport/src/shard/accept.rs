@@ -3,6 +3,7 @@
 
 use super::causes::Reporting;
 use super::connection::{Conn, PendingHandshake, Phase};
+use super::deferred::ConnEvent;
 use super::io::ShardIo;
 use super::logins::Progress;
 use super::sockets::Socket;
@@ -293,7 +294,7 @@ impl<D: Driver> Turn<D> {
                 // The socket leaves the loop, as for a file transfer. `migrate_out` releases it and calls `take_over`.
                 conn.framer.keep(&mut data);
                 conn.phase = Phase::Detaching(Box::new(take_over));
-                self.io.migrating.push_back(id);
+                self.io.deferred.push(ConnEvent::Migrating, id);
             }
         }
         None

@@ -4,6 +4,7 @@
 //! eviction drops the queue and does not wait. A failed write does not close the connection: see [`ShardIo::lose`].
 
 use super::connection::{Conn, PeerState, Phase};
+use super::deferred::ConnEvent;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use super::timers::Deadline;
@@ -98,7 +99,7 @@ impl<D: Driver> ShardIo<D> {
         if let Some(conn) = self.remove(id) {
             debug_assert!(conn.reporting.has_ended, "a connection ends without a cause");
             if conn.is_open() {
-                self.closed.push_back(id);
+                self.deferred.push(ConnEvent::Closed, id);
             }
             match conn.socket {
                 Socket::Stream(socket) => self.sockets.driver.close(socket),
@@ -166,7 +167,7 @@ impl<D: Driver> ShardIo<D> {
 
         // For the engine the connection is closed from now on, although its output is still being written.
         if conn.is_open() {
-            self.closed.push_back(id);
+            self.deferred.push(ConnEvent::Closed, id);
         }
         conn.phase = Phase::Closing;
         self.meters.remove(id);

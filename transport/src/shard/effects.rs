@@ -1,10 +1,11 @@
-//! The engine's [`Effects`] on a shard's connections, the store and other shards.
+//! The engine's [`Effects`](drover_engine::Effects) on a shard's connections, the store and other shards.
 //!
 //! An effect never calls back into the engine. The events that result are queued in [`ShardIo`] and delivered by the loop
 //! ([`super::turn`]). Sending only queues a message for a later [flush](super::flush). Store requests and hash jobs complete
 //! through the shard's mailbox.
 
 use super::connection::{Migrating, Phase};
+use super::deferred::ConnEvent;
 use super::forward::PeerEffect;
 use super::io::ShardIo;
 use super::mailbox::ShardEvent;
@@ -13,14 +14,16 @@ use super::timers::Deadline;
 use crate::driver::Driver;
 use crate::front_end::accept::Shards as _;
 use bytes::Bytes;
-use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
+use drover_engine::core::effects::{
+    CloseHow, CloseReason, ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects,
+    TenantEffects, ThreadEffects,
+};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Caller, ConnPhase, Destination, Mail, Migration, RefusedRequest, Request};
-use drover_engine::weald::code;
-use drover_engine::{Cause, ConnId, Effects};
+use drover_engine::{Cause, ConnId};
 use drover_storage::RealmId;
 use std::mem;
 use std::time::Instant;
@@ -29,7 +32,7 @@ fn fits(out: &Outbound, room: Room) -> bool {
     out.messages as usize <= room.messages && out.cost as usize <= room.cost
 }
 
-impl<D: Driver> Effects for ShardIo<D> {
+impl<D: Driver> ConnectionEffects for ShardIo<D> {
     fn room(&mut self, id: ConnId) -> Room {
         let Some(conn) = self.accepting(id) else {
             return Room::NONE;
@@ -69,6 +72,118 @@ impl<D: Driver> Effects for ShardIo<D> {
         true
     }
 
+    fn media(&mut self, id: ConnId, message: &Bytes) {
+        self.send_media(id, message);
+    }
+
+    fn watch_room(&mut self, id: ConnId) {
+        if let Some(conn) = self.open(id) {
+            conn.awaits_room = true;
+            self.mark_dirty(id);
+        }
+    }
+
+    fn watch_written(&mut self, id: ConnId) {
+        if let Some(conn) = self.open(id) {
+            conn.awaits_written = true;
+            let socket = conn.socket;
+            if let Some((guests, channel)) = self.sockets.guest(socket) {
+                guests.watch_written(channel);
+            }
+            self.mark_dirty(id);
+        }
+    }
+
+    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, cause: Cause) {
+        self.begin_close(id, how, reason, None, cause);
+    }
+
+    fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16, cause: Cause) {
+        self.begin_close(id, how, reason, Some(code), cause);
+    }
+
+    fn ping(&mut self, id: ConnId) {
+        self.watch_backlog(id);
+
+        // A ping on a multiplexer's channel bypasses the outbox, yet its answer is taken as proof that the peer has
+        // read everything queued before it. So flush the outbox first.
+        if self.channel(id).is_some() {
+            self.flush(id);
+        }
+        if let Some(channel) = self.channel(id) {
+            self.sockets.of(channel).ping(channel.id, true);
+        }
+
+        let Some(conn) = self.open(id) else { return };
+        conn.liveness.own_ping = false;
+        // If the outbox is full the ping is skipped, but the probe's deadline still runs.
+        if conn.outbox.room().messages > 0
+            && let Some(ping) = conn.framer.ping_frame()
+        {
+            conn.force(ping, 1);
+            self.mark_dirty(id);
+        }
+    }
+
+    fn resume(&mut self, id: ConnId) {
+        if let Some(conn) = self.open(id)
+            && conn.paused
+        {
+            conn.paused = false;
+            self.deferred.push(ConnEvent::Resumed, id);
+        }
+    }
+
+    fn authenticated(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
+            return;
+        };
+        let is_new = !mem::replace(&mut conn.authenticated, true);
+        if let Some(permit) = conn.permit.as_mut() {
+            permit.authenticated();
+        }
+        if is_new && let Some(tenant) = conn.tenant() {
+            self.shared.outbound_limit.count_for(&mut conn.usage, tenant);
+        }
+
+        let socket = conn.socket;
+        let has_ping_frame = conn.framer.ping_frame().is_some();
+        self.sockets.mark_authenticated(socket);
+        if is_new && matches!(socket, Socket::Channel(_)) {
+            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms / 2;
+            self.timers.start(Deadline::Silence, at_ms, id);
+        }
+        if is_new && has_ping_frame {
+            self.schedule_keep_alive(id, self.now.mono_ms);
+        }
+    }
+
+    fn message_limit(&mut self, id: ConnId, bytes_max: usize) {
+        if let Some(conn) = self.open(id) {
+            conn.framer.set_limit(bytes_max);
+            let socket = conn.socket;
+            if let Some((guests, channel)) = self.sockets.guest(socket) {
+                guests.set_message_limit(channel, bytes_max);
+            }
+        }
+    }
+
+    fn is_lost(&self, id: ConnId) -> bool {
+        self.conns.get(id).is_none_or(|conn| conn.is_lost())
+    }
+
+    fn reserve(&mut self, id: ConnId, bytes: usize) -> usize {
+        let Some(conn) = self.conns.get_mut(id) else {
+            return bytes;
+        };
+        let queued = conn.queued();
+        self.shared
+            .outbound_limit
+            .reserve(&mut conn.usage, queued, bytes, || self.shared.senders())
+    }
+}
+
+impl<D: Driver> StreamEffects for ShardIo<D> {
     fn open_stream(&mut self, id: ConnId, stream: StreamNumber, name: [u8; 32], first: Outbound) {
         self.with_channel(id, |multiplexer, channel, _| {
             multiplexer.open_stream(channel, stream, name, first)
@@ -123,61 +238,9 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
         is_sent
     }
+}
 
-    fn media(&mut self, id: ConnId, message: &Bytes) {
-        self.send_media(id, message);
-    }
-
-    fn reserve(&mut self, id: ConnId, bytes: usize) -> usize {
-        let Some(conn) = self.conns.get_mut(id) else {
-            return bytes;
-        };
-        let queued = conn.queued();
-        self.shared
-            .outbound_limit
-            .reserve(&mut conn.usage, queued, bytes, || self.shared.senders())
-    }
-
-    fn watch_room(&mut self, id: ConnId) {
-        if let Some(conn) = self.open(id) {
-            conn.awaits_room = true;
-            self.mark_dirty(id);
-        }
-    }
-
-    fn watch_written(&mut self, id: ConnId) {
-        if let Some(conn) = self.open(id) {
-            conn.awaits_written = true;
-            let socket = conn.socket;
-            if let Some((guests, channel)) = self.sockets.guest(socket) {
-                guests.watch_written(channel);
-            }
-            self.mark_dirty(id);
-        }
-    }
-
-    fn is_lost(&self, id: ConnId) -> bool {
-        self.conns.get(id).is_none_or(|conn| conn.is_lost())
-    }
-
-    fn message_limit(&mut self, id: ConnId, bytes_max: usize) {
-        if let Some(conn) = self.open(id) {
-            conn.framer.set_limit(bytes_max);
-            let socket = conn.socket;
-            if let Some((guests, channel)) = self.sockets.guest(socket) {
-                guests.set_message_limit(channel, bytes_max);
-            }
-        }
-    }
-
-    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, cause: Cause) {
-        self.begin_close(id, how, reason, None, cause);
-    }
-
-    fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16, cause: Cause) {
-        self.begin_close(id, how, reason, Some(code), cause);
-    }
-
+impl<D: Driver> TenantEffects for ShardIo<D> {
     fn refused(&mut self, id: ConnId, request: RefusedRequest) {
         self.report_refusal(id, request);
     }
@@ -206,99 +269,9 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
         is_within_share
     }
+}
 
-    fn ping(&mut self, id: ConnId) {
-        self.watch_backlog(id);
-
-        // A ping on a multiplexer's channel bypasses the outbox, yet its answer is taken as proof that the peer has
-        // read everything queued before it. So flush the outbox first.
-        if self.channel(id).is_some() {
-            self.flush(id);
-        }
-        if let Some(channel) = self.channel(id) {
-            self.sockets.of(channel).ping(channel.id, true);
-        }
-
-        let Some(conn) = self.open(id) else { return };
-        conn.liveness.own_ping = false;
-        // If the outbox is full the ping is skipped, but the probe's deadline still runs.
-        if conn.outbox.room().messages > 0
-            && let Some(ping) = conn.framer.ping_frame()
-        {
-            conn.force(ping, 1);
-            self.mark_dirty(id);
-        }
-    }
-
-    fn resume(&mut self, id: ConnId) {
-        if let Some(conn) = self.open(id)
-            && conn.paused
-        {
-            conn.paused = false;
-            self.resumed.push_back(id);
-        }
-    }
-
-    fn authenticated(&mut self, id: ConnId) {
-        let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
-            return;
-        };
-        let is_new = !mem::replace(&mut conn.authenticated, true);
-        if let Some(permit) = conn.permit.as_mut() {
-            permit.authenticated();
-        }
-        if is_new && let Some(tenant) = conn.tenant() {
-            self.shared.outbound_limit.count_for(&mut conn.usage, tenant);
-        }
-
-        let socket = conn.socket;
-        let has_ping_frame = conn.framer.ping_frame().is_some();
-        self.sockets.mark_authenticated(socket);
-        if is_new && matches!(socket, Socket::Channel(_)) {
-            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms / 2;
-            self.timers.start(Deadline::Silence, at_ms, id);
-        }
-        if is_new && has_ping_frame {
-            self.schedule_keep_alive(id, self.now.mono_ms);
-        }
-    }
-
-    fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Migration>) {
-        debug_assert!(shard < self.shared.mailboxes.len());
-        if let Some(conn) = self.open(id) {
-            conn.phase = Phase::Migrating(Box::new(Migrating { shard, session }));
-            self.migrating.push_back(id);
-        }
-    }
-
-    fn post(&mut self, shard: usize, message: Mail) {
-        self.shared.mailboxes[shard].post(ShardEvent::Posted(message));
-    }
-
-    fn forward(&mut self, id: ConnId, to: Destination, session: Bytes) {
-        let Some(conn) = self.open(id) else { return };
-
-        // Pause the connection, so that no further message reaches the protocol on this node.
-        let is_paused = mem::replace(&mut conn.paused, true);
-        let socket = conn.socket;
-        self.sockets.pause(socket);
-
-        self.peer_effects.push_back(PeerEffect::Forward {
-            conn: id,
-            to,
-            session,
-            is_paused,
-        });
-    }
-
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
-        self.peer_effects.push_back(PeerEffect::Call(ticket, to, request));
-    }
-
-    fn reply(&mut self, caller: Caller, reply: Bytes) {
-        self.peer_effects.push_back(PeerEffect::Reply(caller, reply));
-    }
-
+impl<D: Driver> StoreEffects for ShardIo<D> {
     fn request(&mut self, ticket: Ticket, request: Request) {
         let mailbox = self.shared.mailboxes[self.me].clone();
         let commit =
@@ -324,6 +297,20 @@ impl<D: Driver> Effects for ShardIo<D> {
             mailbox.post(ShardEvent::Stored(ticket, answer))
         });
     }
+}
+
+impl<D: Driver> ThreadEffects for ShardIo<D> {
+    fn migrate(&mut self, id: ConnId, shard: usize, session: Box<Migration>) {
+        debug_assert!(shard < self.shared.mailboxes.len());
+        if let Some(conn) = self.open(id) {
+            conn.phase = Phase::Migrating(Box::new(Migrating { shard, session }));
+            self.deferred.push(ConnEvent::Migrating, id);
+        }
+    }
+
+    fn post(&mut self, shard: usize, message: Mail) {
+        self.shared.mailboxes[shard].post(ShardEvent::Posted(message));
+    }
 
     fn wake(&mut self, wakes: Vec<Wake>) {
         if let Some(sink) = &self.shared.wakes {
@@ -331,10 +318,37 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
-    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
+    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
         let mailbox = self.shared.mailboxes[self.me].clone();
         self.shared
             .offload
-            .run(move || mailbox.post(ShardEvent::Offloaded(ticket, code::matches(&check))))
+            .run(move || mailbox.post(ShardEvent::Offloaded(ticket, check.run())))
+    }
+}
+
+impl<D: Driver> ClusterEffects for ShardIo<D> {
+    fn forward(&mut self, id: ConnId, to: Destination, session: Bytes) {
+        let Some(conn) = self.open(id) else { return };
+
+        // Pause the connection, so that no further message reaches the protocol on this node.
+        let is_paused = mem::replace(&mut conn.paused, true);
+        let socket = conn.socket;
+        self.sockets.pause(socket);
+
+        self.deferred.push_peer_effect(PeerEffect::Forward {
+            conn: id,
+            to,
+            session,
+            is_paused,
+        });
+    }
+
+    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
+        self.deferred
+            .push_peer_effect(PeerEffect::Call(ticket, to, request));
+    }
+
+    fn reply(&mut self, caller: Caller, reply: Bytes) {
+        self.deferred.push_peer_effect(PeerEffect::Reply(caller, reply));
     }
 }

@@ -2,11 +2,12 @@
 //! any effect. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
-use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
+use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::{Answer, Request};
 use drover_engine::core::{CallError, Caller, Opening, Placement, Protocol};
+use drover_engine::weald::code::CodeCheck;
 use drover_engine::{Cause, ConnId, Effects, Event, Flow, Inbound, Now, Rules};
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
@@ -169,7 +170,7 @@ impl Shard {
                     token: [0; 16],
                     code_hash: [0; 32],
                 };
-                if !fx.offload(ticket, check) {
+                if !fx.offload(ticket, Box::new(check)) {
                     fx.send(conn, framed(b"busy"));
                 }
             }

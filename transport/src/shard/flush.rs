@@ -4,6 +4,7 @@
 //! the turn, though one whose outbox is over half full is flushed as soon as the engine asks for its room.
 
 use super::connection::{Node, Phase};
+use super::deferred::ConnEvent;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use super::write::{self, Flush};
@@ -172,7 +173,7 @@ impl<D: Driver> ShardIo<D> {
 
         if conn.awaits_room && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
             conn.awaits_room = false;
-            self.has_room.push_back(id);
+            self.deferred.push(ConnEvent::HasRoom, id);
         }
         if conn.serving_node == Node::Other {
             self.flushed_forwarded.push(id);
@@ -180,7 +181,7 @@ impl<D: Driver> ShardIo<D> {
         if conn.awaits_written && conn.is_open() && !conn.has_output() && self.sockets.is_written(conn.socket)
         {
             conn.awaits_written = false;
-            self.written.push_back(id);
+            self.deferred.push(ConnEvent::Written, id);
         }
 
         if matches!(conn.phase, Phase::Closing) && !conn.has_output() {

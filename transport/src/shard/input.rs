@@ -5,6 +5,7 @@
 //! and a failed write end a connection only after all input that has arrived. A closing connection's input is discarded,
 //! up to a limit.
 
+use super::deferred::ConnEvent;
 use crate::driver::Driver;
 use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
@@ -146,7 +147,7 @@ impl<D: Driver> Turn<D> {
 
         // The engine has no message to see yet, but must not take the connection for idle.
         if conn.authenticated && conn.is_mid_message() {
-            self.io.progressed.push_back(id);
+            self.io.deferred.push(ConnEvent::Progressed, id);
         }
     }
 
@@ -335,13 +336,7 @@ impl<D: Driver> Turn<D> {
 
             // If the protocol has just asked to forward the connection, record the pause in that effect, so that the
             // connection starts out paused on the node that will serve it.
-            if let Some(is_paused) = self
-                .io
-                .peer_effects
-                .iter_mut()
-                .rev()
-                .find_map(|effect| effect.pause_of(id))
-            {
+            if let Some(is_paused) = self.io.deferred.forwarded_pause_of(id) {
                 *is_paused = true;
             }
         }

@@ -2,7 +2,7 @@
 //! the engine.
 
 use super::connection::Conn;
-use super::forward::PeerEffect;
+use super::deferred::Deferred;
 use super::hold::MediaHold;
 use super::logins::Openings;
 use super::output::LargeOutputs;
@@ -17,7 +17,6 @@ use crate::front_end::copies::SharedCopies;
 use crate::metrics::Metrics;
 use crate::metrics::connections::Meters;
 use drover_engine::{Cause, ConnId, Now};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Bytes of an incomplete message that an unauthenticated connection may buffer without being counted. Every useful
@@ -33,62 +32,48 @@ const PREAUTH_BYTES_MAX: usize = 16 << 20;
 
 /// A shard's connections and queues. It implements the engine's `Effects` over real sockets and stores.
 pub(crate) struct ShardIo<D: Driver> {
-    pub(crate) sockets: Sockets<D>,
-    pub(crate) conns: Slab<Conn<D::Socket>>,
-    pub(crate) meters: Meters,
-    pub(crate) timers: Timers,
-    pub(crate) openings: Openings,
-    pub(crate) hold: MediaHold,
+    pub(super) sockets: Sockets<D>,
+    pub(super) conns: Slab<Conn<D::Socket>>,
+    pub(super) meters: Meters,
+    pub(super) timers: Timers,
+    pub(super) openings: Openings,
+    pub(super) hold: MediaHold,
     /// The copies of the MEDIA frames that have to wait in an outbox.
-    pub(crate) media_copies: SharedCopies,
-    pub(crate) now: Now,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) shared: Arc<Shared>,
+    pub(super) media_copies: SharedCopies,
+    pub(super) now: Now,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) shared: Arc<Shared>,
     /// This shard's index.
-    pub(crate) me: usize,
+    pub(super) me: usize,
     /// Messages received in this turn, which set the next batching delay. Outgoing messages do not count: they are
     /// already batched, and a replay to one reader must not be slowed down by its message count.
-    pub(crate) turn_messages: u64,
+    pub(super) turn_messages: u64,
     /// How many of those messages were MEDIA frames, which cause a delay only under [pressure](super::pressure).
-    pub(crate) turn_media: u64,
+    pub(super) turn_media: u64,
     /// The MEDIA frames that were queued for their recipients since the shard last wrote its output.
-    pub(crate) unflushed_media: usize,
+    pub(super) unflushed_media: usize,
     /// The batches of records that the store has yet to answer.
-    pub(crate) commits_in_flight: usize,
+    pub(super) commits_in_flight: usize,
     /// The relay is stopping, and the engine has been told.
-    pub(crate) draining: bool,
+    pub(super) draining: bool,
     /// Whether the shard has lately had little time to spare.
-    pub(crate) is_saturated: bool,
+    pub(super) is_saturated: bool,
     /// The node takes no clients at present. See [`drover_storage::cluster::View::has_clients`].
-    pub(crate) refuses_clients: bool,
-    /// Effects that concern other nodes, and are not carried out yet.
-    pub(crate) peer_effects: VecDeque<PeerEffect>,
+    pub(super) refuses_clients: bool,
+    pub(super) deferred: Deferred,
     /// Connections that another node serves and that have been flushed here. The forwarder, which carries their traffic
     /// to and from that node, has not been told of these flushes yet.
-    pub(crate) flushed_forwarded: Vec<ConnId>,
+    pub(super) flushed_forwarded: Vec<ConnId>,
     /// Connections to flush at the end of the turn.
-    pub(crate) dirty: Vec<ConnId>,
-    pub(crate) large_outputs: LargeOutputs,
-    /// Connections whose close has yet to be reported to the engine.
-    pub(crate) closed: VecDeque<ConnId>,
-    /// Connections to report to the engine as having room in their outbox.
-    pub(crate) has_room: VecDeque<ConnId>,
-    /// Connections to report to the engine as having written all their output.
-    pub(crate) written: VecDeque<ConnId>,
-    /// Connections to report to the engine as alive, because the peer has sent part of a message or is taking output.
-    pub(crate) progressed: VecDeque<ConnId>,
+    pub(super) dirty: Vec<ConnId>,
+    pub(super) large_outputs: LargeOutputs,
     /// The index in `conns` at which [`ShardIo::probe`] begins its next search for silent connections to ping.
-    pub(crate) next_probed_index: u32,
-    /// Connections that the engine has resumed.
-    pub(crate) resumed: VecDeque<ConnId>,
-    /// Connections that leave this shard: for another shard, or for a service that takes the socket over from the loop,
-    /// as for a file transfer.
-    pub(crate) migrating: VecDeque<ConnId>,
-    pub(crate) scratch: write::Scratch,
+    pub(super) next_probed_index: u32,
+    pub(super) scratch: write::Scratch,
     /// The list that [`ShardIo::flush_dirty`] fills, kept for its allocation.
     pub(super) flushes: Vec<Flush>,
     /// Total of the pre-authentication bytes counted by [`ShardIo::count_preauth_bytes`].
-    pub(crate) preauth_bytes: usize,
+    pub(super) preauth_bytes: usize,
     /// See [`crate::RelayOptions::copy_below`].
     pub(super) copy_below: usize,
 }
@@ -123,17 +108,11 @@ impl<D: Driver> ShardIo<D> {
             draining: false,
             is_saturated: false,
             refuses_clients: false,
-            peer_effects: VecDeque::new(),
+            deferred: Deferred::default(),
             flushed_forwarded: Vec::new(),
             dirty: Vec::new(),
             large_outputs: LargeOutputs::default(),
-            closed: VecDeque::new(),
-            has_room: VecDeque::new(),
-            written: VecDeque::new(),
-            progressed: VecDeque::new(),
             next_probed_index: 0,
-            resumed: VecDeque::new(),
-            migrating: VecDeque::new(),
             scratch: write::Scratch::default(),
             flushes: Vec::new(),
             preauth_bytes: 0,

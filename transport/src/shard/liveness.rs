@@ -2,14 +2,16 @@
 //! including those on the channels of a multiplexer. It also pings quiet connections so that proxies keep them open, and
 //! probes silent ones when the connection limit is reached.
 
+use super::deferred::ConnEvent;
 use crate::driver::Driver;
 use crate::driver::tcp_state;
 use crate::limits::connections::ConnectionLimit;
 use crate::shard::io::ShardIo;
 use crate::shard::sockets::Socket;
 use crate::shard::timers::Deadline;
+use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::effects::{CloseHow, CloseReason};
-use drover_engine::{Cause, ConnId, Effects as _};
+use drover_engine::{Cause, ConnId};
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -111,7 +113,7 @@ impl<D: Driver> ShardIo<D> {
             if life.was_blocked {
                 life.on_receive(now_ms);
                 life.probe_from_ms = now_ms + PROBE_AGAIN_MS;
-                self.progressed.push_back(id);
+                self.deferred.push(ConnEvent::Progressed, id);
             }
         }
         life.was_blocked = conn.blocked;
@@ -181,7 +183,7 @@ impl<D: Driver> ShardIo<D> {
         if life.sampling && unsent < life.unsent {
             life.on_receive(self.now.mono_ms);
             // The protocol has timeouts of its own, and learns of this through `ClientEvent::Progress`.
-            self.progressed.push_back(id);
+            self.deferred.push(ConnEvent::Progressed, id);
         }
 
         life.unsent = unsent;

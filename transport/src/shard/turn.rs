@@ -11,6 +11,7 @@
 //! The mailbox, the timers and a multiplexer's packets each get a bounded part of a turn, and the rest waits for the next.
 //! So a turn stays short when thousands of connections do the same thing at once.
 
+use super::deferred::{ConnEvent, Task};
 use crate::clock::{self, AwakeClock, Batching, TurnCpu};
 use crate::driver::{Driver, Ready};
 use crate::front_end::accept::Listener;
@@ -29,9 +30,10 @@ use crate::shard::schedule::{Class, InputUsage, Schedule};
 use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_common::process::resources::cpu_quota;
+use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::store::Answer;
-use drover_engine::{Cause, Effects, Event};
+use drover_engine::{Cause, Event};
 use std::io;
 use std::mem;
 use std::sync::Arc;
@@ -293,15 +295,6 @@ impl<D: Driver> Turn<D> {
     /// Whether the last turn left work pending.
     fn has_pending_work(&self) -> bool {
         let io = &self.io;
-        let lists = [
-            &io.progressed,
-            &io.has_room,
-            &io.written,
-            &io.closed,
-            &io.resumed,
-            &io.migrating,
-        ];
-
         self.schedule.has_backlog()
             || !self.events.is_empty()
             || !io.openings.is_empty()
@@ -313,8 +306,7 @@ impl<D: Driver> Turn<D> {
             || io.hold.next_ms().is_some_and(|due_ms| due_ms <= io.now.mono_ms)
             || !io.dirty.is_empty()
             || !io.large_outputs.is_empty()
-            || !io.peer_effects.is_empty()
-            || lists.iter().any(|list| !list.is_empty())
+            || !io.deferred.is_empty()
     }
 
     /// Runs one turn. The module's header lists its steps.
@@ -512,38 +504,27 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Delivers the events that effects have queued to the engine, until none are left.
-    ///
-    /// Effects for other nodes come first, so that the events of a newly forwarded connection go to the forwarder.
-    /// Written output is reported before a close, while the engine still knows the connection.
     pub(crate) fn run_deferred(&mut self) {
         let now = self.io.now;
-        loop {
-            if let Some(effect) = self.io.peer_effects.pop_front() {
-                self.apply_peer_effect(effect);
-            } else if let Some(id) = self.io.written.pop_front() {
-                self.shard.written(now, id, &mut self.io);
-            } else if let Some(id) = self.io.closed.pop_front() {
-                self.deliver(id, ClientEvent::Closed);
-            } else if let Some(id) = self.io.migrating.pop_front() {
-                self.migrate_out(id);
-            } else if let Some(id) = self.io.resumed.pop_front() {
-                if let Some(conn) = self.io.conns.get_mut(id) {
-                    // Input may have been buffered during the pause, and `serve` handles that only if it is flagged.
-                    conn.account.backlogged = true;
-                    self.serve(id);
+        while let Some(task) = self.io.deferred.pop() {
+            match task {
+                Task::Peer(effect) => self.apply_peer_effect(effect),
+                Task::Conn(ConnEvent::Written, id) => self.shard.written(now, id, &mut self.io),
+                Task::Conn(ConnEvent::Closed, id) => _ = self.deliver(id, ClientEvent::Closed),
+                Task::Conn(ConnEvent::Migrating, id) => self.migrate_out(id),
+                Task::Conn(ConnEvent::Resumed, id) => {
+                    if let Some(conn) = self.io.conns.get_mut(id) {
+                        // Input may have been buffered during the pause, and `serve` handles that only if it is flagged.
+                        conn.account.backlogged = true;
+                        self.serve(id);
+                    }
                 }
-            } else if let Some(id) = self.io.progressed.pop_front() {
-                // The peer has sent part of a message or has read waiting output. `deliver` tells the forwarder instead
-                // of the engine if another node serves the connection.
-                if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
-                    self.deliver(id, ClientEvent::Progress);
+                Task::Conn(ConnEvent::Progressed | ConnEvent::HasRoom, id) if self.io.open(id).is_none() => {}
+                // `deliver` tells the forwarder instead of the engine if another node serves the connection.
+                Task::Conn(ConnEvent::Progressed, id) => _ = self.deliver(id, ClientEvent::Progress),
+                Task::Conn(ConnEvent::HasRoom, id) => {
+                    _ = self.shard.handle(now, Event::Room { conn: id }, &mut self.io)
                 }
-            } else if let Some(id) = self.io.has_room.pop_front() {
-                if self.io.conns.get_mut(id).is_some_and(|conn| conn.is_open()) {
-                    self.shard.handle(now, Event::Room { conn: id }, &mut self.io);
-                }
-            } else {
-                return;
             }
         }
     }

@@ -2,12 +2,13 @@
 
 use super::super::sweep::SweepNote;
 use super::super::{Config, TrueSeal};
-use crate::core::effects::CodeCheck;
+use crate::core::effects::{
+    ConnectionEffects, SingleNode, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
+};
 use crate::core::outbox::{MESSAGES_MAX, Outbound, Room};
 use crate::core::wake::Wake;
 use crate::core::{
-    Answer, Cause, CloseHow, CloseReason, ConnId, Effects, Mail, Migration, Now, Opening, Peer, Request,
-    Rules, Ticket,
+    Answer, Cause, CloseHow, CloseReason, ConnId, Mail, Migration, Now, Opening, Peer, Request, Rules, Ticket,
 };
 use bytes::Bytes;
 use drover_storage::memory::Memory;
@@ -30,13 +31,14 @@ struct Recorder {
     requests: VecDeque<(Ticket, Request)>,
 }
 
-impl Effects for Recorder {
+impl ConnectionEffects for Recorder {
     fn room(&mut self, _: ConnId) -> Room {
         Room {
             messages: MESSAGES_MAX,
             cost: usize::MAX,
         }
     }
+
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool {
         // Frames this short have a head of two bytes, the second of which is their length.
         let mut run = out.bytes;
@@ -46,24 +48,53 @@ impl Effects for Recorder {
         }
         true
     }
+
+    fn media(&mut self, _: ConnId, _: &Bytes) {}
+
+    fn watch_room(&mut self, _: ConnId) {}
+
+    fn watch_written(&mut self, _: ConnId) {}
+
     fn close(&mut self, conn: ConnId, _: CloseHow, _: CloseReason, _: Cause) {
         self.closed.push(conn);
     }
+
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _: u16, cause: Cause) {
+        self.close(conn, how, reason, cause);
+    }
+
+    fn ping(&mut self, _: ConnId) {}
+
+    fn resume(&mut self, _: ConnId) {}
+
+    fn authenticated(&mut self, _: ConnId) {}
+
+    fn message_limit(&mut self, _: ConnId, _: usize) {}
+}
+
+impl StreamEffects for Recorder {}
+
+impl TenantEffects for Recorder {}
+
+impl StoreEffects for Recorder {
     fn request(&mut self, ticket: Ticket, request: Request) {
         self.requests.push_back((ticket, request));
     }
-    fn media(&mut self, _: ConnId, _: &Bytes) {}
-    fn watch_room(&mut self, _: ConnId) {}
-    fn ping(&mut self, _: ConnId) {}
-    fn resume(&mut self, _: ConnId) {}
-    fn authenticated(&mut self, _: ConnId) {}
+}
+
+impl ThreadEffects for Recorder {
     fn migrate(&mut self, _: ConnId, _: usize, _: Box<Migration>) {}
+
     fn post(&mut self, _: usize, _: Mail) {}
+
     fn wake(&mut self, _: Vec<Wake>) {}
-    fn offload(&mut self, _: Ticket, _: CodeCheck) -> bool {
+
+    fn offload(&mut self, _: Ticket, _: Box<dyn SlowCheck>) -> bool {
         false
     }
 }
+
+impl SingleNode for Recorder {}
 
 struct Shard {
     rules: TrueSeal,

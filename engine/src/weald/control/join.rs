@@ -11,7 +11,7 @@ use super::bundles::{read_bundles, read_record};
 use super::seats::{CommitScope, Park, seat_request};
 use super::{Control, Notice, join_refused};
 use crate::core::Cause;
-use crate::core::effects::CodeCheck;
+use crate::weald::code::CodeCheck;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};

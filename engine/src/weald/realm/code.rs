@@ -1,7 +1,25 @@
 //! Hashing of an invite's one-time code (docs/protocol/invites.md). One hash takes 19 MiB and about 20 ms, so it never
 //! runs on a shard's thread.
 
+use crate::core::effects::SlowCheck;
 use argon2::{Algorithm, Argon2, Params, Version};
+
+/// A check of a one-time code against its hash.
+#[derive(Clone, Debug)]
+pub struct CodeCheck {
+    /// The invite code to check, as its twelve symbols in canonical form.
+    pub code: [u8; 12],
+    /// The invite's token, which salts the hash.
+    pub token: [u8; 16],
+    /// The hash that the right code has.
+    pub code_hash: [u8; 32],
+}
+
+impl SlowCheck for CodeCheck {
+    fn run(&self) -> bool {
+        matches(self)
+    }
+}
 
 /// The Argon2id hash of an invite's code, salted with its token. `code` is the twelve Base32 symbols in upper case,
 /// without hyphens or spaces. Returns `None` if the hash can't be computed.
@@ -15,7 +33,7 @@ pub fn hash(code: &[u8; 12], token: &[u8; 16]) -> Option<[u8; 32]> {
 }
 
 /// Whether the code hashes to this value, compared in constant time; a failure counts as a mismatch.
-pub fn matches(check: &crate::core::effects::CodeCheck) -> bool {
+pub fn matches(check: &CodeCheck) -> bool {
     let Some(hash) = hash(&check.code, &check.token) else {
         return false;
     };

@@ -4,8 +4,8 @@
 //! another workspace's joiner by only one hash, and the pool's queue fills only when as many different workspaces use
 //! it at once.
 
-use crate::core::effects::CodeCheck;
 use crate::core::{Effects, Ticket};
+use crate::weald::code::CodeCheck;
 use crate::weald::control::join::CodeAttempt;
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
@@ -61,7 +61,7 @@ impl Weald {
     /// threads' queue does not take a code, its JOIN is refused.
     fn offload_codes(&mut self, fx: &mut dyn Effects) {
         while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
-            if fx.offload(ticket, check) {
+            if fx.offload(ticket, Box::new(check)) {
                 self.codes.take(&realm, 1);
             } else if let Some(Pending::Code { check: attempt, .. }) = self.pending.redeem(ticket) {
                 self.refuse_code(realm, attempt, fx);

@@ -6,13 +6,15 @@ use super::io::{At, Delivery, Event, Io};
 use super::process::{Input, Output};
 use crate::harness::{Line, messages};
 use bytes::Bytes;
-use drover_engine::core::effects::CodeCheck;
+use drover_engine::core::effects::{
+    ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
+};
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
     CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
 };
-use drover_engine::{Cause, ConnId, Effects, Event as ShardEvent};
+use drover_engine::{Cause, ConnId, Event as ShardEvent};
 use drover_storage::cluster::{Membership, NodeId, Owner, View};
 use drover_storage::{RealmId, Store as _};
 use std::collections::BTreeMap;
@@ -339,7 +341,7 @@ impl ShardEffects<'_> {
 }
 
 /// Clients read at once, so an outbox always has room.
-impl Effects for ShardEffects<'_> {
+impl ConnectionEffects for ShardEffects<'_> {
     fn room(&mut self, conn: ConnId) -> Room {
         self.line(conn).map_or(Room::NONE, |_| Room::ALL)
     }
@@ -354,6 +356,8 @@ impl Effects for ShardEffects<'_> {
         }
         true
     }
+
+    fn media(&mut self, _: ConnId, _: &Bytes) {}
 
     fn watch_room(&mut self, conn: ConnId) {
         if self.line(conn).is_some() {
@@ -376,6 +380,12 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _: u16, cause: Cause) {
+        self.close(conn, how, reason, cause);
+    }
+
+    fn ping(&mut self, _: ConnId) {}
+
     fn resume(&mut self, conn: ConnId) {
         if let Some(line) = self.line(conn) {
             self.io.conns[line].is_paused = false;
@@ -383,6 +393,26 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
+    fn authenticated(&mut self, _: ConnId) {}
+
+    fn message_limit(&mut self, _: ConnId, _: usize) {}
+}
+
+impl StreamEffects for ShardEffects<'_> {}
+
+impl TenantEffects for ShardEffects<'_> {}
+
+impl StoreEffects for ShardEffects<'_> {
+    fn request(&mut self, ticket: Ticket, request: Request) {
+        self.submit(None, ticket, request);
+    }
+
+    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
+        self.submit(Some(realm), ticket, request);
+    }
+}
+
+impl ThreadEffects for ShardEffects<'_> {
     fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>) {
         if let Some(line) = self.release(conn) {
             self.io.conns[line].accepted = (self.at.0, shard);
@@ -390,6 +420,21 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
+    fn post(&mut self, shard: usize, mail: Mail) {
+        self.io
+            .post((self.at.0, shard), Input::Event(ShardEvent::Posted(mail)));
+    }
+
+    fn wake(&mut self, _: Vec<Wake>) {}
+
+    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+        let matches = crate::weald::codes::matches(&crate::weald::codes::code_check(check));
+        self.notify(ShardEvent::Offloaded { ticket, matches });
+        true
+    }
+}
+
+impl ClusterEffects for ShardEffects<'_> {
     fn forward(&mut self, conn: ConnId, to: Destination, session: Bytes) {
         if let Some(line) = self.release(conn) {
             self.io.conns[line].is_forwarded = true;
@@ -404,28 +449,4 @@ impl Effects for ShardEffects<'_> {
     fn reply(&mut self, caller: Caller, reply: Bytes) {
         self.io.end_call(caller.0, Ok(reply));
     }
-
-    fn post(&mut self, shard: usize, mail: Mail) {
-        self.io
-            .post((self.at.0, shard), Input::Event(ShardEvent::Posted(mail)));
-    }
-
-    fn request(&mut self, ticket: Ticket, request: Request) {
-        self.submit(None, ticket, request);
-    }
-
-    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
-        self.submit(Some(realm), ticket, request);
-    }
-
-    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
-        let matches = crate::weald::codes::matches(&check);
-        self.notify(ShardEvent::Offloaded { ticket, matches });
-        true
-    }
-
-    fn media(&mut self, _: ConnId, _: &Bytes) {}
-    fn ping(&mut self, _: ConnId) {}
-    fn authenticated(&mut self, _: ConnId) {}
-    fn wake(&mut self, _: Vec<Wake>) {}
 }

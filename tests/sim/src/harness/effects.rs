@@ -6,11 +6,13 @@ use super::host::{Host, Queued};
 use super::net::Phase;
 use super::{Line, Scenario};
 use bytes::Bytes;
-use drover_engine::core::effects::CodeCheck;
+use drover_engine::Cause;
+use drover_engine::core::effects::{
+    ConnectionEffects, SingleNode, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
+};
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Mail, Migration, Request, Ticket};
-use drover_engine::{Cause, Effects};
 
 /// How long the output of a closed connection may take to leave, as in the transport.
 const FLUSH_US: u64 = 5_000_000;
@@ -97,7 +99,7 @@ impl ShardEffects<'_> {
     }
 }
 
-impl Effects for ShardEffects<'_> {
+impl ConnectionEffects for ShardEffects<'_> {
     fn room(&mut self, conn: ConnId) -> Room {
         let Some(line) = self.line_if_open(conn) else {
             return Room::NONE;
@@ -167,17 +169,14 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
-    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>) {
-        if let Some(line) = self.line_if_open(conn) {
-            self.host.net.conns[line].phase = Phase::Migrating(shard, session);
-            self.host.net.migrating.push_back(line);
-        }
-    }
+    fn message_limit(&mut self, _: ConnId, _: usize) {}
+}
 
-    fn post(&mut self, shard: usize, mail: Mail) {
-        self.host.post(shard, mail);
-    }
+impl StreamEffects for ShardEffects<'_> {}
 
+impl TenantEffects for ShardEffects<'_> {}
+
+impl StoreEffects for ShardEffects<'_> {
     fn request(&mut self, ticket: Ticket, mut request: Request) {
         let early_answer = self
             .scenario
@@ -191,12 +190,25 @@ impl Effects for ShardEffects<'_> {
             self.host.queue(self.shard, Queued::Stored(ticket, answer));
         }
     }
+}
+
+impl ThreadEffects for ShardEffects<'_> {
+    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>) {
+        if let Some(line) = self.line_if_open(conn) {
+            self.host.net.conns[line].phase = Phase::Migrating(shard, session);
+            self.host.net.migrating.push_back(line);
+        }
+    }
+
+    fn post(&mut self, shard: usize, mail: Mail) {
+        self.host.post(shard, mail);
+    }
 
     fn wake(&mut self, wakes: Vec<Wake>) {
         self.scenario.wakes(self.shard, wakes, self.host);
     }
 
-    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool {
+    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
         // Sometimes refuse, as if too many checks were in progress.
         if self.host.faults.chance(0.05) {
             return false;
@@ -205,13 +217,17 @@ impl Effects for ShardEffects<'_> {
         let hashed = Scheduled::Hashed {
             shard: self.shard,
             ticket,
-            matches: self.scenario.code_matches(&check),
+            matches: self
+                .scenario
+                .code_matches(&crate::weald::codes::code_check(check)),
             process: self.host.process,
         };
         self.host.after(10_000, 500_000, hashed);
         true
     }
 }
+
+impl SingleNode for ShardEffects<'_> {}
 
 /// The name under which the coverage counts a close for this reason.
 const fn closed_for(reason: CloseReason) -> &'static str {

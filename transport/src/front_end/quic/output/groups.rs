@@ -103,7 +103,7 @@ impl Group {
 
 impl Output {
     /// Opens a group's stream if it has none, and sends `first`, the SUB_ACK, on it. See
-    /// [`drover_engine::Effects::open_stream`].
+    /// [`open_stream`](drover_engine::core::effects::StreamEffects::open_stream).
     pub(in crate::front_end::quic) fn open(
         &mut self,
         quic: &mut Connection,
@@ -155,7 +155,7 @@ impl Output {
     }
 
     /// Queues `out`, a batch (run) of messages, on the group's stream, or in `outbox` if the group has none. Returns
-    /// whether it fitted. See [`drover_engine::Effects::send_on`].
+    /// whether it fitted. See [`send_on`](drover_engine::core::effects::StreamEffects::send_on).
     pub(in crate::front_end::quic) fn send(
         &mut self,
         quic: &mut Connection,
@@ -199,7 +199,7 @@ impl Output {
 
     /// Replaces a group's stream with a new one that begins with `first`, and drops its backlog except for the
     /// essential messages. The peer could not fetch those again, so nothing is done while the reset might lose one.
-    /// Returns whether the stream was restarted. See [`drover_engine::Effects::restart_stream`].
+    /// Returns whether the stream was restarted. See [`restart_stream`](drover_engine::core::effects::StreamEffects::restart_stream).
     pub(in crate::front_end::quic) fn restart(
         &mut self,
         quic: &mut Connection,
