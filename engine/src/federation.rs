@@ -44,6 +44,7 @@ use crate::core::{
 };
 use bytes::Bytes;
 use directory::Directory;
+use drover_common::time::{MonoTime, WallTime};
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::{Generation, StoreError};
 use drover_wire::federation::{Code, Trust, Uuid, close};
@@ -119,11 +120,11 @@ pub struct Hub {
     awaiting_commit: BTreeSet<ConnId>,
     directory: Directory,
     /// When a commit last failed.
-    failed_ms: Option<u64>,
-    /// Set after a failed commit, so that the hub does not commit again before `sweep_ms`.
+    failed_at: Option<MonoTime>,
+    /// Set after a failed commit, so that the hub does not commit again before `sweep_at`.
     backing_off: bool,
     /// When the periodic work is next due, which also loads a hub that is unloaded. 0 means at once.
-    sweep_ms: u64,
+    sweep_at: MonoTime,
     timers: Timers<ConnId>,
     tickets: Tickets<Purpose>,
     warnings: LogThrottle,
@@ -162,9 +163,9 @@ impl Hub {
             writable: BTreeSet::new(),
             awaiting_commit: BTreeSet::new(),
             directory: Directory::default(),
-            failed_ms: None,
+            failed_at: None,
             backing_off: false,
-            sweep_ms: 0,
+            sweep_at: MonoTime::ZERO,
             timers: Timers::default(),
             tickets: Tickets::new(PROTOCOL),
             warnings: LogThrottle::default(),
@@ -179,20 +180,20 @@ impl Hub {
     }
 
     fn new_id(&mut self, now: Now) -> Uuid {
-        Uuid::new(now.wall_ms, self.random())
+        Uuid::new(now.wall.as_ms(), self.random())
     }
 
     /// Returns the cutoff time for duplicate detection. A repeat of an envelope that was accepted at or before the
     /// cutoff is no longer recognised.
-    fn seen_since_ms(&self, now: Now) -> u64 {
-        now.wall_ms.saturating_sub(self.config.seen_retention_ms)
+    fn seen_since(&self, now: Now) -> WallTime {
+        now.wall.saturating_sub(self.config.seen_retention_ms)
     }
 
     /// The periodic work: expiry, health reports, another try for stalled connections, and scheduling a compaction.
     fn sweep(&mut self, now: Now) {
-        let since_ms = self.seen_since_ms(now);
+        let since = self.seen_since(now);
         for id in self.edges.ids() {
-            self.edges[id].seen.expire(since_ms);
+            self.edges[id].seen.expire(since.as_ms());
             self.expire(now, id);
             self.report_health(now, id);
 
@@ -208,8 +209,8 @@ impl Hub {
 
         // When the hub is loaded, it rebuilds the sets that detect duplicates from the routing log. A row must
         // therefore stay for `seen_retention_ms` even if `routing_log_retention_ms` is shorter.
-        let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
-        self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
+        let log_since = now.wall.saturating_sub(self.config.routing_log_retention_ms);
+        self.journal.compact_before = Some(since.min(log_since));
     }
 
     /// Has messages to absent recipients refused while `budget` has no room for them.
@@ -328,20 +329,18 @@ impl Rules for Hub {
         }
     }
 
-    fn next_wake_ms(&self) -> Option<u64> {
-        let others = [self.timers.next_ms(), self.next_slice_ms()]
-            .into_iter()
-            .flatten();
-        (self.phase != Phase::OtherShard).then(|| others.fold(self.sweep_ms, u64::min))
+    fn next_wake(&self) -> Option<MonoTime> {
+        let others = [self.timers.next_due(), self.next_slice()].into_iter().flatten();
+        (self.phase != Phase::OtherShard).then(|| others.fold(self.sweep_at, MonoTime::min))
     }
 
     fn tick(&mut self, now: Now, fx: &mut dyn Effects) {
-        while let Some((at_ms, conn)) = self.timers.pop_due(now.mono_ms) {
-            self.timer(now, conn, at_ms, fx);
+        while let Some((at, conn)) = self.timers.pop_due(now.mono) {
+            self.timer(now, conn, at, fx);
         }
 
-        if now.mono_ms >= self.sweep_ms {
-            self.sweep_ms = now.mono_ms + SWEEP_MS;
+        if now.mono >= self.sweep_at {
+            self.sweep_at = now.mono + SWEEP_MS;
             self.backing_off = false;
             match self.phase {
                 _ if self.draining || !self.is_open() => {}

@@ -20,7 +20,7 @@
 //! use drover_engine::core::effects::{ConnectionEffects, SingleNode};
 //! use drover_engine::core::outbox::{Outbound, Room};
 //! use drover_engine::weald::{self, Challenges, Weald};
-//! use drover_engine::{Config, ConnId, Directory, Now, Peer, Shard};
+//! use drover_engine::{Config, ConnId, Directory, MonoTime, Now, Peer, Shard, WallTime};
 //! use drover_wire::weald::frame::Frame;
 //! use std::sync::Arc;
 //!
@@ -67,19 +67,19 @@
 //! let mut shard = Shard::default();
 //! shard.add(Box::new(Weald::new(0, config, directory, Arc::default(), challenges)));
 //!
-//! let now = Now { mono_ms: 0, wall_ms: 1_800_000_000_000 };
+//! let now = Now { mono: MonoTime::ZERO, wall: WallTime::from_ms(1_800_000_000_000) };
 //! let conn = ConnId { slot: 0, generation: 1 };
 //! let mut sent = Sent(Vec::new());
 //! shard.open(now, conn, weald::PROTOCOL, Peer { source: "192.0.2.1".into() }.into(), &mut sent);
 //!
 //! let mut greeting = Vec::new();
-//! Frame::Connect { version: 4, groups: Default::default(), sent_at_ms: now.wall_ms }.encode(&mut greeting);
+//! Frame::Connect { version: 4, groups: Default::default(), sent_at_ms: now.wall.as_ms() }.encode(&mut greeting);
 //! shard.message(now, conn, Bytes::from(greeting), &mut sent);
 //! shard.end_of_turn(now, &mut sent);
 //!
 //! // The answer has the time that the host gave. Its first two bytes are a WebSocket header.
 //! let answer = Frame::decode(&sent.0[0][2..]);
-//! assert_eq!(answer, Ok(Frame::ConnectAck { version: 4, server_time_ms: now.wall_ms, min_enc: 0 }));
+//! assert_eq!(answer, Ok(Frame::ConnectAck { version: 4, server_time_ms: now.wall.as_ms(), min_enc: 0 }));
 //! ```
 //!
 //! | Module | Contents |
@@ -104,6 +104,7 @@ pub mod weald;
 pub use crate::core::event::Event;
 pub use crate::core::{ConnId, Effects, Flow, Inbound, Now, Opening, Peer, Protocol, Rules};
 pub use cause::Cause;
+pub use drover_common::time::{MonoTime, WallTime};
 pub use shard::Shard;
 pub use weald::config::Config;
 pub use weald::directory::Directory;

@@ -8,6 +8,7 @@ use crate::core::{
 };
 use crate::core::{Effects, Rules};
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 
@@ -258,8 +259,8 @@ impl Shard {
     }
 
     /// The monotonic time at which [`Event::Tick`] is due.
-    pub fn next_wake_ms(&self) -> Option<u64> {
-        self.all().filter_map(|rules| rules.next_wake_ms()).min()
+    pub fn next_wake(&self) -> Option<MonoTime> {
+        self.all().filter_map(|rules| rules.next_wake()).min()
     }
 
     /// Whether any protocol has a long computation in progress, such as the answer to a RECON. Each [`Event::Answer`]

@@ -46,6 +46,7 @@ use crate::core::{
 };
 use bytes::Bytes;
 use context::{Common, Context, Pending};
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use drover_wire::id::PublicKey;
@@ -233,7 +234,7 @@ impl Rules for Skald {
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.progressed(now, conn, fx);
         if let Some(connection) = self.shard.sessions.get_mut(conn).and_then(Session::connection)
-            && connection.receipt.confirm(now.mono_ms)
+            && connection.receipt.confirm(now.mono)
         {
             fx.ping(conn);
         }
@@ -242,7 +243,7 @@ impl Rules for Skald {
     fn progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.shard.sessions.get_mut(conn) {
             Some(session) if matches!(session.stage, Stage::Member(_)) => {
-                session.deadline_ms = now.mono_ms + self.shard.config.idle_timeout_ms;
+                session.deadline = now.mono + self.shard.config.idle_timeout_ms;
             }
             _ => {
                 self.router(now, fx).cx.pipe_activity(conn);
@@ -273,7 +274,7 @@ impl Rules for Skald {
 
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(connection) = self.shard.sessions.get_mut(conn).and_then(Session::connection) {
-            connection.receipt.left(now.mono_ms);
+            connection.receipt.left(now.mono);
         }
         self.router(now, fx).close_when_durable(conn, End::Done);
     }
@@ -366,16 +367,16 @@ impl Rules for Skald {
         }
     }
 
-    fn next_wake_ms(&self) -> Option<u64> {
+    fn next_wake(&self) -> Option<MonoTime> {
         let shard = &self.shard;
-        let flush = (!shard.dirty.is_empty()).then_some(0);
-        let submit = shard.commits.ready().filter_map(|batch| batch.due_ms).min();
+        let flush = (!shard.dirty.is_empty()).then_some(MonoTime::ZERO);
+        let submit = shard.commits.ready().filter_map(|batch| batch.due_at).min();
         let sweep = if shard.draining {
             None
         } else {
-            shard.sweep.next_ms()
+            shard.sweep.next_due()
         };
-        [flush, submit, sweep, shard.timers.next_ms()]
+        [flush, submit, sweep, shard.timers.next_due()]
             .into_iter()
             .flatten()
             .min()
@@ -399,6 +400,6 @@ impl Rules for Skald {
     fn drained(&self) -> bool {
         self.shard.tickets.is_empty()
             && self.shard.dirty.is_empty()
-            && self.shard.commits.batches().all(|batch| batch.due_ms.is_none())
+            && self.shard.commits.batches().all(|batch| batch.due_at.is_none())
     }
 }

@@ -49,6 +49,7 @@ use crate::core::{
     Tracks,
 };
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_wire::trueseal::{Key, Variant};
@@ -181,7 +182,7 @@ impl TrueSeal {
     /// show when messages arrive.
     fn store_failed(&mut self, now: Now, error: drover_storage::StoreError) {
         self.metrics.store_failures.add(1);
-        if self.failure_log.due(now.mono_ms).is_some() {
+        if self.failure_log.due(now.mono).is_some() {
             tracing::error!(%error, "trueseal: a store request failed");
         }
     }
@@ -356,11 +357,11 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn next_wake_ms(&self) -> Option<u64> {
+    fn next_wake(&self) -> Option<MonoTime> {
         if self.has_output() {
-            Some(0)
+            Some(MonoTime::ZERO)
         } else {
-            [self.timers.next_ms(), self.sweep.lister.next_ms()]
+            [self.timers.next_due(), self.sweep.lister.next_due()]
                 .into_iter()
                 .flatten()
                 .min()
@@ -368,10 +369,10 @@ impl Rules for TrueSeal {
     }
 
     fn tick(&mut self, now: Now, fx: &mut dyn Effects) {
-        while let Some((at_ms, timer)) = self.timers.pop_due(now.mono_ms) {
+        while let Some((at, timer)) = self.timers.pop_due(now.mono) {
             match timer {
-                Timer::Session(conn) => self.session_due(now, at_ms, conn, fx),
-                Timer::Inbox(key) => self.inbox_due(now, at_ms, key),
+                Timer::Session(conn) => self.session_due(now, at, conn, fx),
+                Timer::Inbox(key) => self.inbox_due(now, at, key),
             }
         }
         self.advance_listing(now, fx);

@@ -53,6 +53,7 @@ use context::env::{Env, ImportLocks};
 use context::origin::{ControlResponse, Origin};
 use control::Control;
 use control::join::CodeAttempt;
+use drover_common::time::{MonoTime, WallTime};
 use drover_storage::RealmId;
 use drover_wire::id::{GroupId, PublicKey};
 use ids::{RealmIdx, Table};
@@ -208,7 +209,7 @@ pub struct Weald {
     objects: Objects,
     tenants: Tenants,
     realtime: Realtime,
-    next_sweep_ms: u64,
+    next_sweep: MonoTime,
 }
 
 /// The frame tag of MEDIA.
@@ -243,8 +244,8 @@ impl Weald {
             env: Env {
                 shard: index,
                 now: Now {
-                    mono_ms: 0,
-                    wall_ms: 0,
+                    mono: MonoTime::ZERO,
+                    wall: WallTime::ZERO,
                 },
                 config,
                 directory,
@@ -271,7 +272,7 @@ impl Weald {
             objects: Objects::default(),
             tenants: Tenants::default(),
             realtime,
-            next_sweep_ms: SWEEP_MS,
+            next_sweep: MonoTime::from_ms(SWEEP_MS),
         }
     }
 
@@ -290,7 +291,7 @@ impl Weald {
         }
 
         self.tenants
-            .count_refusals(self.env.refused.get_mut(), self.env.now.mono_ms);
+            .count_refusals(self.env.refused.get_mut(), self.env.now.mono);
         self.run(fx, Tenants::save_totals_if_draining);
     }
 }

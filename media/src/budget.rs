@@ -7,12 +7,13 @@ use crate::frame::MediaFrame;
 use crate::limits::{
     BYTE_WINDOW_MS, BYTES_PER_WINDOW, COMPLAINT_MS, FRAMES_PER_STREAM, STREAM_WINDOW_MS, STREAMS_MAX,
 };
+use drover_common::time::WallTime;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::{Code, Refusal};
 
-/// Whether a window of `length_ms` that began at `start_ms` is still open.
-const fn is_open(start_ms: u64, length_ms: u64, wall_ms: u64) -> bool {
-    start_ms <= wall_ms && wall_ms - start_ms < length_ms
+/// Whether a window of `length_ms` that opened at `began_at` is still open.
+fn is_open(began_at: WallTime, length_ms: u64, now: WallTime) -> bool {
+    began_at <= now && now - began_at < length_ms
 }
 
 /// The number of frames that one audio stream of a call has sent in its current one-second rate-limit window.
@@ -20,14 +21,14 @@ const fn is_open(start_ms: u64, length_ms: u64, wall_ms: u64) -> bool {
 struct Stream {
     call_id: CallId,
     stream: [u8; 4],
-    start_ms: u64,
+    began_at: WallTime,
     frames: u32,
 }
 
 /// The bytes of audio that a connection has sent in its current one-minute rate-limit window.
 #[derive(Clone, Copy, Debug)]
 struct ByteWindow {
-    start_ms: u64,
+    began_at: WallTime,
     bytes: u64,
 }
 
@@ -37,7 +38,7 @@ pub struct Sender {
     minute: Option<ByteWindow>,
     streams: Vec<Stream>,
     /// When a refusal was last reported to the sender.
-    refused_ms: Option<u64>,
+    refused_at: Option<WallTime>,
 }
 
 impl Sender {
@@ -47,14 +48,14 @@ impl Sender {
     /// # Errors
     /// The first limit that the frame exceeds: bytes per minute, frames per second of its stream, or the number of
     /// streams. A refused frame is not counted.
-    pub fn charge(&mut self, wall_ms: u64, frame: &MediaFrame) -> Result<(), Refusal> {
+    pub fn charge(&mut self, now: WallTime, frame: &MediaFrame) -> Result<(), Refusal> {
         let limited =
             |limit: u64, retry_s: u32| Err(Refusal::number(Code::GroupIngressLimited, limit).after(retry_s));
 
         let mut minute = match self.minute {
-            Some(window) if is_open(window.start_ms, BYTE_WINDOW_MS, wall_ms) => window,
+            Some(window) if is_open(window.began_at, BYTE_WINDOW_MS, now) => window,
             _ => ByteWindow {
-                start_ms: wall_ms,
+                began_at: now,
                 bytes: 0,
             },
         };
@@ -65,7 +66,7 @@ impl Sender {
 
         let retry_s = (STREAM_WINDOW_MS / 1000) as u32;
         self.streams
-            .retain(|s| is_open(s.start_ms, STREAM_WINDOW_MS, wall_ms));
+            .retain(|s| is_open(s.began_at, STREAM_WINDOW_MS, now));
         let open_streams = self.streams.len();
         let is_same_stream = |s: &&mut Stream| s.stream == frame.stream && s.call_id == frame.call_id;
         match self.streams.iter_mut().find(is_same_stream) {
@@ -77,7 +78,7 @@ impl Sender {
             None => self.streams.push(Stream {
                 call_id: frame.call_id,
                 stream: frame.stream,
-                start_ms: wall_ms,
+                began_at: now,
                 frames: 1,
             }),
         }
@@ -88,14 +89,11 @@ impl Sender {
     }
 
     /// Whether to report a refused MEDIA frame now. The first is reported, then at most one per second.
-    pub fn may_complain(&mut self, wall_ms: u64) -> bool {
-        if self
-            .refused_ms
-            .is_some_and(|at_ms| is_open(at_ms, COMPLAINT_MS, wall_ms))
-        {
+    pub fn may_complain(&mut self, now: WallTime) -> bool {
+        if self.refused_at.is_some_and(|at| is_open(at, COMPLAINT_MS, now)) {
             return false;
         }
-        self.refused_ms = Some(wall_ms);
+        self.refused_at = Some(now);
         true
     }
 
@@ -109,7 +107,7 @@ impl Sender {
 mod tests {
     use super::*;
 
-    const NOW: u64 = 1_700_000_000_000;
+    const NOW: WallTime = WallTime::from_ms(1_700_000_000_000);
 
     fn frame(stream: u8, ct_bytes: usize) -> MediaFrame {
         MediaFrame {

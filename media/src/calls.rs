@@ -5,6 +5,7 @@ use crate::activity::LastActivity;
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
 use crate::sources::Presence;
 use crate::table::{CallTable, DroppedCalls};
+use drover_common::time::MonoTime;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
@@ -99,14 +100,14 @@ impl<P: Copy + PartialEq> Calls<P> {
     /// See [`JoinRefused`]. The connection has not joined.
     pub fn join(
         &mut self,
-        mono_ms: u64,
+        now: MonoTime,
         call_id: CallId,
         group: GroupId,
         who: Participant<P>,
         calls_max: usize,
     ) -> Result<(), JoinRefused> {
-        self.drop_idle(mono_ms, |_| {});
-        if self.enter(mono_ms, call_id, group, who)? {
+        self.drop_idle(now, |_| {});
+        if self.enter(now, call_id, group, who)? {
             return Ok(());
         }
 
@@ -115,9 +116,7 @@ impl<P: Copy + PartialEq> Calls<P> {
             .values()
             .filter(|call| call.has(who.id) && !call.life.is_dropped())
             .count();
-        self.open(mono_ms, call_id, group, who, |open| {
-            check_room(open, held, calls_max)
-        })
+        self.open(now, call_id, group, who, |open| check_room(open, held, calls_max))
     }
 
     /// Handles a CALL frame that is a decline or a bye: removes the connection `id` from the call. It is not an error
@@ -125,7 +124,13 @@ impl<P: Copy + PartialEq> Calls<P> {
     ///
     /// # Errors
     /// [`JoinRefused::OtherGroup`]. Nothing changes, and the frame must not be forwarded.
-    pub fn leave(&mut self, mono_ms: u64, call_id: CallId, group: GroupId, id: P) -> Result<(), JoinRefused> {
+    pub fn leave(
+        &mut self,
+        now: MonoTime,
+        call_id: CallId,
+        group: GroupId,
+        id: P,
+    ) -> Result<(), JoinRefused> {
         let own = self.calls.get(&call_id).filter(|call| call.group == group);
         let is_open_here = own.is_some_and(|call| !call.life.is_dropped());
         if !is_open_here && self.table.belongs_to_other_group(call_id, group) {
@@ -135,7 +140,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         if let Some(call) = own
             && call.has(id)
         {
-            call.life.refresh(mono_ms);
+            call.life.refresh(now);
             self.remove(call_id, id);
         }
         Ok(())
@@ -159,16 +164,16 @@ impl<P: Copy + PartialEq> Calls<P> {
     #[inline]
     pub fn forward(
         &mut self,
-        mono_ms: u64,
+        now: MonoTime,
         call_id: CallId,
         sender: P,
         mut deliver: impl FnMut(P),
     ) -> Option<usize> {
         let call = self.calls.get(&call_id)?;
-        if !call.has(sender) || !call.life.refresh(mono_ms) {
+        if !call.has(sender) || !call.life.refresh(now) {
             return None;
         }
-        call.life.note_media(mono_ms);
+        call.life.note_media(now);
 
         let others = call.participants.iter().filter(|p| p.hears && p.id != sender);
         let mut count = 0;
@@ -180,11 +185,8 @@ impl<P: Copy + PartialEq> Calls<P> {
     }
 
     /// The number of a call's participants, or 0 if it has been idle for [`IDLE_MS`](crate::limits::IDLE_MS).
-    pub fn active(&self, mono_ms: u64, call_id: CallId) -> usize {
-        let call = self
-            .calls
-            .get(&call_id)
-            .filter(|call| !call.life.is_idle(mono_ms));
+    pub fn active(&self, now: MonoTime, call_id: CallId) -> usize {
+        let call = self.calls.get(&call_id).filter(|call| !call.life.is_idle(now));
         call.map_or(0, |call| call.participants.len())
     }
 
@@ -197,8 +199,8 @@ impl<P: Copy + PartialEq> Calls<P> {
     }
 
     /// Drops the idle calls of all shards, and tells `ended` of those that this shard has lost.
-    pub fn drop_idle(&mut self, mono_ms: u64, mut ended: impl FnMut(CallId)) {
-        self.table.try_drop_idle(mono_ms);
+    pub fn drop_idle(&mut self, now: MonoTime, mut ended: impl FnMut(CallId)) {
+        self.table.try_drop_idle(now);
         for call_id in self.dropped.take() {
             // The id may belong to a newer call by now.
             if let Entry::Occupied(entry) = self.calls.entry(call_id)
@@ -214,7 +216,7 @@ impl<P: Copy + PartialEq> Calls<P> {
     /// `false` if there is no such call. It takes no lock.
     pub fn enter(
         &mut self,
-        mono_ms: u64,
+        now: MonoTime,
         call_id: CallId,
         group: GroupId,
         who: Participant<P>,
@@ -231,7 +233,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         }
 
         // Another shard may have dropped the call just now.
-        let is_open = call.life.refresh(mono_ms);
+        let is_open = call.life.refresh(now);
         if is_open && is_new {
             call.participants.push(who);
         }
@@ -242,7 +244,7 @@ impl<P: Copy + PartialEq> Calls<P> {
     /// calls, and runs under the table's lock, so no other shard can open one meanwhile.
     pub fn open(
         &mut self,
-        mono_ms: u64,
+        now: MonoTime,
         call_id: CallId,
         group: GroupId,
         who: Participant<P>,
@@ -250,7 +252,7 @@ impl<P: Copy + PartialEq> Calls<P> {
     ) -> Result<(), JoinRefused> {
         let life = self
             .table
-            .insert(mono_ms, call_id, group, &self.dropped, may_open)?
+            .insert(now, call_id, group, &self.dropped, may_open)?
             .ok_or(JoinRefused::OtherGroup)?;
         let call = Call {
             group,
@@ -317,10 +319,10 @@ mod tests {
     }
 
     fn open(calls: &mut Calls<u32>, n: u8, id: u32) -> Result<(), JoinRefused> {
-        calls.join(0, CallId([n; 16]), group(1), who(id), MAX)
+        calls.join(MonoTime::ZERO, CallId([n; 16]), group(1), who(id), MAX)
     }
 
-    fn heard(calls: &mut Calls<u32>, at: u64, sender: u32) -> Option<Vec<u32>> {
+    fn heard(calls: &mut Calls<u32>, at: MonoTime, sender: u32) -> Option<Vec<u32>> {
         let mut to = Vec::new();
         calls.forward(at, CALL, sender, |id| to.push(id))?;
         Some(to)
@@ -329,18 +331,28 @@ mod tests {
     #[test]
     fn media_goes_to_every_other_participant_that_can_receive_it() {
         let mut c = calls();
-        assert_eq!(heard(&mut c, 0, 1), None, "no such call");
-        c.join(0, CALL, group(1), who(1), MAX).unwrap();
-        assert_eq!(heard(&mut c, 0, 1), Some(vec![]));
-        c.join(0, CALL, group(1), who(2), MAX).unwrap();
-        c.join(0, CALL, group(1), Participant { id: 3, hears: false }, MAX)
-            .unwrap();
-        assert_eq!(heard(&mut c, 0, 1), Some(vec![2]));
-        assert_eq!(heard(&mut c, 0, 3), Some(vec![1, 2]), "it may send media");
-        assert_eq!(heard(&mut c, 0, 4), None, "not in the call");
-        c.leave(0, CALL, group(1), 4).unwrap();
-        c.leave(0, CALL, group(1), 1).unwrap();
-        assert_eq!(heard(&mut c, 0, 1), None);
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), None, "no such call");
+        c.join(MonoTime::ZERO, CALL, group(1), who(1), MAX).unwrap();
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), Some(vec![]));
+        c.join(MonoTime::ZERO, CALL, group(1), who(2), MAX).unwrap();
+        c.join(
+            MonoTime::ZERO,
+            CALL,
+            group(1),
+            Participant { id: 3, hears: false },
+            MAX,
+        )
+        .unwrap();
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), Some(vec![2]));
+        assert_eq!(
+            heard(&mut c, MonoTime::ZERO, 3),
+            Some(vec![1, 2]),
+            "it may send media"
+        );
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 4), None, "not in the call");
+        c.leave(MonoTime::ZERO, CALL, group(1), 4).unwrap();
+        c.leave(MonoTime::ZERO, CALL, group(1), 1).unwrap();
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), None);
         c.gone(2);
         c.gone(3);
         assert_eq!(
@@ -354,24 +366,23 @@ mod tests {
     fn an_address_has_media_while_somebody_there_is_in_a_call_whose_frames_flow() {
         let mut c = calls();
         for (id, source) in [(1, "home"), (1, "home"), (2, "office"), (3, "office")] {
-            c.join(0, CALL, group(1), who(id), MAX).unwrap();
+            c.join(MonoTime::ZERO, CALL, group(1), who(id), MAX).unwrap();
             c.locate(CALL, id, source);
         }
         let table = c.table.clone();
-        let at =
-            |mono_ms| ["home", "office", "cafe"].map(|source| table.sources.has_media_at(source, mono_ms));
-        assert_eq!(at(0), [false; 3], "nobody has spoken");
+        let at = |now| ["home", "office", "cafe"].map(|source| table.sources.has_media_at(source, now));
+        assert_eq!(at(MonoTime::ZERO), [false; 3], "nobody has spoken");
 
-        heard(&mut c, 10, 1);
-        assert_eq!(at(2009), [true, true, false]);
-        assert_eq!(at(2010), [false; 3]);
+        heard(&mut c, MonoTime::from_ms(10), 1);
+        assert_eq!(at(MonoTime::from_ms(2009)), [true, true, false]);
+        assert_eq!(at(MonoTime::from_ms(2010)), [false; 3]);
 
-        heard(&mut c, 3000, 1);
-        c.leave(3000, CALL, group(1), 1).unwrap();
+        heard(&mut c, MonoTime::from_ms(3000), 1);
+        c.leave(MonoTime::from_ms(3000), CALL, group(1), 1).unwrap();
         c.gone(2);
-        assert_eq!(at(3000), [false, true, false]);
+        assert_eq!(at(MonoTime::from_ms(3000)), [false, true, false]);
         c.gone(3);
-        assert_eq!(at(3000), [false; 3]);
+        assert_eq!(at(MonoTime::from_ms(3000)), [false; 3]);
     }
 
     /// A call has at most five participants.
@@ -379,19 +390,19 @@ mod tests {
     fn five_participants_at_most() {
         let mut c = calls();
         for id in 1..=5 {
-            c.join(0, CALL, group(1), who(id), MAX).unwrap();
+            c.join(MonoTime::ZERO, CALL, group(1), who(id), MAX).unwrap();
         }
-        let full = c.join(0, CALL, group(1), who(6), MAX).unwrap_err();
+        let full = c.join(MonoTime::ZERO, CALL, group(1), who(6), MAX).unwrap_err();
         assert_eq!(full.refusal(MAX), Refusal::number(Code::RateLimited, 5).after(5));
         assert_eq!(
-            c.join(0, CALL, group(1), who(5), MAX),
+            c.join(MonoTime::ZERO, CALL, group(1), who(5), MAX),
             Ok(()),
             "a member of a full call"
         );
         assert_eq!(c.participants(CALL).len(), 5);
-        c.leave(0, CALL, group(1), 3).unwrap();
-        assert_eq!(c.join(0, CALL, group(1), who(6), MAX), Ok(()));
-        assert_eq!(heard(&mut c, 0, 1), Some(vec![2, 4, 5, 6]));
+        c.leave(MonoTime::ZERO, CALL, group(1), 3).unwrap();
+        assert_eq!(c.join(MonoTime::ZERO, CALL, group(1), who(6), MAX), Ok(()));
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), Some(vec![2, 4, 5, 6]));
     }
 
     /// The process's limit of open calls, and one connection's share of it.
@@ -422,36 +433,42 @@ mod tests {
         c.gone(2);
         assert_eq!(c.table.open(), 8, "somebody is left in them");
         for n in 3..=8 {
-            c.leave(0, CallId([n; 16]), group(1), 1).unwrap();
+            c.leave(MonoTime::ZERO, CallId([n; 16]), group(1), 1).unwrap();
         }
         assert_eq!((open(&mut c, 9, 5), open(&mut c, 10, 5)), (Ok(()), Ok(())));
         // A connection may open one call, however low the limit.
         let mut c = calls();
-        c.join(0, CALL, group(1), who(1), 1).unwrap();
-        c.leave(0, CALL, group(1), 1).unwrap();
-        assert_eq!(c.join(0, CALL, group(1), who(1), 1), Ok(()));
+        c.join(MonoTime::ZERO, CALL, group(1), who(1), 1).unwrap();
+        c.leave(MonoTime::ZERO, CALL, group(1), 1).unwrap();
+        assert_eq!(c.join(MonoTime::ZERO, CALL, group(1), who(1), 1), Ok(()));
     }
 
     #[test]
     fn an_id_belongs_to_one_group() {
         let mut c = calls();
-        c.join(0, CALL, group(1), who(1), MAX).unwrap();
-        let refused = c.join(0, CALL, group(2), who(2), MAX).unwrap_err();
+        c.join(MonoTime::ZERO, CALL, group(1), who(1), MAX).unwrap();
+        let refused = c.join(MonoTime::ZERO, CALL, group(2), who(2), MAX).unwrap_err();
         assert_eq!(
             refused.refusal(MAX),
             Refusal::number(Code::WriterNotInAccessSet, 0)
         );
-        assert_eq!(c.leave(0, CALL, group(2), 1), Err(JoinRefused::OtherGroup));
-        assert_eq!(heard(&mut c, 0, 1), Some(vec![]), "it is still in");
+        assert_eq!(
+            c.leave(MonoTime::ZERO, CALL, group(2), 1),
+            Err(JoinRefused::OtherGroup)
+        );
+        assert_eq!(heard(&mut c, MonoTime::ZERO, 1), Some(vec![]), "it is still in");
         // The same on another shard.
         let mut other = Calls::new(c.table.clone());
         assert_eq!(
-            other.join(0, CALL, group(2), who(2), MAX),
+            other.join(MonoTime::ZERO, CALL, group(2), who(2), MAX),
             Err(JoinRefused::OtherGroup)
         );
-        assert_eq!(other.leave(0, CALL, group(2), 2), Err(JoinRefused::OtherGroup));
+        assert_eq!(
+            other.leave(MonoTime::ZERO, CALL, group(2), 2),
+            Err(JoinRefused::OtherGroup)
+        );
         c.gone(1);
-        assert_eq!(other.join(0, CALL, group(2), who(2), MAX), Ok(()));
+        assert_eq!(other.join(MonoTime::ZERO, CALL, group(2), who(2), MAX), Ok(()));
     }
 
     /// Covers one shard and two.
@@ -459,17 +476,23 @@ mod tests {
     fn an_idle_call_is_removed_at_the_next_join() {
         let mut c = calls();
         let mut other = Calls::new(c.table.clone());
-        c.join(0, CALL, group(1), who(1), 2).unwrap();
-        assert_eq!(heard(&mut c, 5, 1), Some(vec![]));
-        c.join(6, CALL, group(1), who(1), 2).unwrap();
+        c.join(MonoTime::ZERO, CALL, group(1), who(1), 2).unwrap();
+        assert_eq!(heard(&mut c, MonoTime::from_ms(5), 1), Some(vec![]));
+        c.join(MonoTime::from_ms(6), CALL, group(1), who(1), 2).unwrap();
         assert_eq!(
-            heard(&mut c, 10 + IDLE_MS, 1),
+            heard(&mut c, MonoTime::from_ms(10 + IDLE_MS), 1),
             Some(vec![]),
             "nobody has joined: it is still there"
         );
-        c.join(10 + IDLE_MS, CallId([2; 16]), group(1), who(2), 2)
-            .unwrap();
-        let late = 10 + 2 * IDLE_MS;
+        c.join(
+            MonoTime::from_ms(10 + IDLE_MS),
+            CallId([2; 16]),
+            group(1),
+            who(2),
+            2,
+        )
+        .unwrap();
+        let late = MonoTime::from_ms(10 + 2 * IDLE_MS);
         let refused = other.join(late - 1, CallId([3; 16]), group(3), who(3), 2);
         assert_eq!(refused, Err(JoinRefused::TableFull), "one millisecond short");
         assert_eq!(heard(&mut c, late - 1, 1), Some(vec![]));

@@ -9,6 +9,7 @@ use crate::drops::{Drops, Reason};
 use crate::frame::VideoPiece;
 use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_wire::ws;
 use share::Share;
 use std::collections::VecDeque;
@@ -21,7 +22,7 @@ const LANE_BYTES_MAX: usize = 4 << 20;
 /// A complete wire message that waits in a [`Lane`].
 #[derive(Debug)]
 struct QueuedFrame {
-    queued_ms: u64,
+    queued_at: MonoTime,
     bytes: Bytes,
 }
 
@@ -86,26 +87,26 @@ impl Lane {
 
     /// Queues one frame. Returns the frames shed: the expired ones, those that made room for it, and those that
     /// a key frame has made needless. With [`LaneLimit::Lab`], the frame must have its WebSocket header.
-    pub fn push(&mut self, mono_ms: u64, frame: Bytes) -> Drops {
+    pub fn push(&mut self, now: MonoTime, frame: Bytes) -> Drops {
         let piece = self.limit.video_in(ws::payload(&frame));
         let frame = QueuedFrame {
-            queued_ms: mono_ms,
+            queued_at: now,
             bytes: frame,
         };
 
-        let mut shed = Drops::of(Reason::TooOld, self.expire_unmarked(mono_ms));
+        let mut shed = Drops::of(Reason::TooOld, self.expire_unmarked(now));
         if let Some(piece) = piece {
-            shed.count(Reason::SkippedGroup, self.videos.skip_if_behind(piece, mono_ms));
-            if self.videos.is_skipping(piece, mono_ms) {
+            shed.count(Reason::SkippedGroup, self.videos.skip_if_behind(piece, now));
+            if self.videos.is_skipping(piece, now) {
                 shed.count(Reason::SkippedGroup, 1);
                 return shed;
             }
         }
-        shed.count(Reason::QueueFull, self.make_room_for(&frame, mono_ms));
+        shed.count(Reason::QueueFull, self.make_room_for(&frame, now));
 
         match piece {
             // Making room may have given up this very video.
-            Some(piece) if self.videos.is_skipping(piece, mono_ms) => shed.count(Reason::SkippedGroup, 1),
+            Some(piece) if self.videos.is_skipping(piece, now) => shed.count(Reason::SkippedGroup, 1),
             Some(piece) if self.videos.has_place_for(piece) => self.videos.push(piece, frame),
             _ => {
                 self.cost += frame.cost();
@@ -116,11 +117,11 @@ impl Lane {
     }
 
     /// Sheds frames until `frame` fits, and returns their number. Video gives way first.
-    fn make_room_for(&mut self, frame: &QueuedFrame, mono_ms: u64) -> usize {
+    fn make_room_for(&mut self, frame: &QueuedFrame, now: MonoTime) -> usize {
         let mut shed = 0;
         while !self.has_room_for(frame) {
             if !self.videos.is_empty() {
-                shed += self.videos.give_up_longest(mono_ms);
+                shed += self.videos.give_up_longest(now);
             } else if let Some(oldest) = self.frames.remove(self.kept()) {
                 self.cost -= oldest.cost();
                 shed += 1;
@@ -139,20 +140,20 @@ impl Lane {
     }
 
     /// Sheds the frames that are too old at this time. The limit is [`LANE_AGE_MS_MAX`], but seconds for video.
-    pub fn expire(&mut self, mono_ms: u64) -> Drops {
-        let frames = self.expire_unmarked(mono_ms) + self.videos.expire(mono_ms);
+    pub fn expire(&mut self, now: MonoTime) -> Drops {
+        let frames = self.expire_unmarked(now) + self.videos.expire(now);
         Drops::of(Reason::TooOld, frames)
     }
 
     /// How long the oldest frame of marked video has waited, or 0 if none waits.
     #[inline]
-    pub fn video_wait_ms(&self, mono_ms: u64) -> u64 {
-        self.videos.longest_wait_ms(mono_ms)
+    pub fn video_wait_ms(&self, now: MonoTime) -> u64 {
+        self.videos.longest_wait_ms(now)
     }
 
-    fn expire_unmarked(&mut self, mono_ms: u64) -> usize {
+    fn expire_unmarked(&mut self, now: MonoTime) -> usize {
         let first = self.kept();
-        let is_old = |frame: &&QueuedFrame| mono_ms.saturating_sub(frame.queued_ms) > LANE_AGE_MS_MAX;
+        let is_old = |frame: &&QueuedFrame| now.ms_since(frame.queued_at) > LANE_AGE_MS_MAX;
         let old = self.frames.iter().skip(first).take_while(is_old).count();
         if old > 0 {
             for frame in self.frames.drain(first..first + old) {
@@ -166,7 +167,7 @@ impl Lane {
     /// Video only waits, since dropping any of it would spoil a whole group of pictures.
     pub fn give_way(&mut self) -> Drops {
         self.share.hold_video();
-        Drops::of(Reason::GaveWay, self.expire_unmarked(u64::MAX))
+        Drops::of(Reason::GaveWay, self.expire_unmarked(MonoTime::MAX))
     }
 
     /// Holds video back or lets it go on, so that it leaves half of the path to stored messages. Call it after each write,
@@ -280,7 +281,7 @@ impl Lane {
     pub fn put_first(&mut self, message: Bytes) {
         let place = self.kept();
         let queued = QueuedFrame {
-            queued_ms: 0,
+            queued_at: MonoTime::ZERO,
             bytes: message,
         };
         self.cost += queued.cost();
@@ -333,13 +334,16 @@ mod tests {
     fn a_full_lane_drops_the_oldest() {
         let mut lane = Lane::default();
         for n in 0..64 {
-            assert_eq!(lane.push(0, frame(n)), Drops::NONE);
+            assert_eq!(lane.push(MonoTime::ZERO, frame(n)), Drops::NONE);
         }
-        assert_eq!(lane.push(0, frame(64)), Drops::of(Reason::QueueFull, 1));
+        assert_eq!(
+            lane.push(MonoTime::ZERO, frame(64)),
+            Drops::of(Reason::QueueFull, 1)
+        );
         assert_eq!(waiting(&lane), (1..=64).collect::<Vec<_>>());
         // A partly written frame is kept.
         assert_eq!(lane.advance(4), 0);
-        assert_eq!(lane.push(0, frame(65)).total(), 1);
+        assert_eq!(lane.push(MonoTime::ZERO, frame(65)).total(), 1);
         assert_eq!(lane.pieces().next().unwrap().len(), 6);
         let rest: Vec<u8> = [1].into_iter().chain(3..=65).collect();
         assert_eq!(waiting(&lane), rest);
@@ -350,20 +354,20 @@ mod tests {
     }
 
     /// Queues pieces of a picture until one is shed, and returns how many the lane held before that.
-    fn fill(lane: &mut Lane, mono_ms: u64) -> usize {
+    fn fill(lane: &mut Lane, now: MonoTime) -> usize {
         let piece = Bytes::from(vec![0; 1100]);
-        while lane.push(mono_ms, piece.clone()) == Drops::NONE {}
+        while lane.push(now, piece.clone()) == Drops::NONE {}
         lane.len()
     }
 
     #[test]
     fn a_lane_for_video_is_bounded_by_bytes_and_drops_the_oldest() {
         let mut lane = for_video();
-        let pieces = fill(&mut lane, 0);
+        let pieces = fill(&mut lane, MonoTime::ZERO);
         assert!((LANE_BYTES_MAX / 1200..LANE_BYTES_MAX / 1100).contains(&pieces));
 
         // A frame of three pieces' size displaces about three.
-        let shed = lane.push(0, Bytes::from(vec![9; 3300])).total();
+        let shed = lane.push(MonoTime::ZERO, Bytes::from(vec![9; 3300])).total();
         assert!((2..=3).contains(&shed), "{shed}");
         assert_eq!(waiting(&lane).last(), Some(&9));
     }
@@ -371,7 +375,9 @@ mod tests {
     #[test]
     fn empty_frames_do_not_make_a_lane_for_video_grow_without_end() {
         let mut lane = for_video();
-        let shed: usize = (0..200_000).map(|_| lane.push(0, Bytes::new()).total()).sum();
+        let shed: usize = (0..200_000)
+            .map(|_| lane.push(MonoTime::ZERO, Bytes::new()).total())
+            .sum();
         assert!(shed > 0);
     }
 
@@ -379,18 +385,18 @@ mod tests {
     fn a_lane_for_video_regains_its_room_however_frames_leave() {
         let ways: [fn(&mut Lane); 3] = [
             |lane| _ = lane.advance(usize::MAX),
-            |lane| _ = lane.expire(LANE_AGE_MS_MAX + 1),
+            |lane| _ = lane.expire(MonoTime::from_ms(LANE_AGE_MS_MAX + 1)),
             |lane| lane.clear(false),
         ];
         for empty in ways {
             let mut lane = for_video();
             lane.put_first(frame(1));
             lane.advance(10);
-            let pieces = fill(&mut lane, 0);
+            let pieces = fill(&mut lane, MonoTime::ZERO);
 
             empty(&mut lane);
             assert!(lane.is_empty());
-            assert_eq!(fill(&mut lane, 1000), pieces);
+            assert_eq!(fill(&mut lane, MonoTime::from_ms(1000)), pieces);
         }
     }
 
@@ -398,14 +404,14 @@ mod tests {
     #[test]
     fn old_frames_are_never_sent() {
         let mut lane = Lane::default();
-        lane.push(100, frame(1));
-        lane.push(101, frame(2));
-        lane.push(102, frame(3));
-        assert_eq!(lane.expire(300), Drops::NONE);
-        assert_eq!(lane.expire(301), Drops::of(Reason::TooOld, 1));
+        lane.push(MonoTime::from_ms(100), frame(1));
+        lane.push(MonoTime::from_ms(101), frame(2));
+        lane.push(MonoTime::from_ms(102), frame(3));
+        assert_eq!(lane.expire(MonoTime::from_ms(300)), Drops::NONE);
+        assert_eq!(lane.expire(MonoTime::from_ms(301)), Drops::of(Reason::TooOld, 1));
         lane.advance(1);
         assert_eq!(
-            lane.push(400, frame(4)),
+            lane.push(MonoTime::from_ms(400), frame(4)),
             Drops::of(Reason::TooOld, 1),
             "3 goes, 2 is begun"
         );
@@ -417,31 +423,36 @@ mod tests {
     #[test]
     fn a_message_that_is_put_first_follows_a_begun_frame_and_is_never_shed() {
         let mut lane = Lane::default();
-        lane.push(0, frame(1));
-        lane.push(0, frame(2));
+        lane.push(MonoTime::ZERO, frame(1));
+        lane.push(MonoTime::ZERO, frame(2));
         lane.advance(4);
         lane.put_first(frame(100));
         lane.put_first(frame(101));
         assert_eq!(waiting(&lane), [1, 100, 101, 2]);
 
-        let shed: usize = (3..=66).map(|n| lane.push(0, frame(n)).total()).sum();
-        assert_eq!((shed, lane.expire(1000).total()), (1, 64));
+        let shed: usize = (3..=66)
+            .map(|n| lane.push(MonoTime::ZERO, frame(n)).total())
+            .sum();
+        assert_eq!((shed, lane.expire(MonoTime::from_ms(1000)).total()), (1, 64));
         assert_eq!(lane.first_bytes(), 26);
         lane.advance(26);
-        lane.push(1000, frame(3));
-        assert_eq!((lane.first_bytes(), lane.expire(2000).total()), (0, 1));
+        lane.push(MonoTime::from_ms(1000), frame(3));
+        assert_eq!(
+            (lane.first_bytes(), lane.expire(MonoTime::from_ms(2000)).total()),
+            (0, 1)
+        );
     }
 
     #[test]
     fn a_cleared_lane_keeps_at_most_the_rest_of_a_frame() {
         for keep in [true, false] {
             let mut lane = Lane::default();
-            lane.push(0, frame(1));
-            lane.push(0, frame(2));
+            lane.push(MonoTime::ZERO, frame(1));
+            lane.push(MonoTime::ZERO, frame(2));
             lane.clear(keep);
             assert!(lane.is_empty());
-            lane.push(0, frame(1));
-            lane.push(0, frame(2));
+            lane.push(MonoTime::ZERO, frame(1));
+            lane.push(MonoTime::ZERO, frame(2));
             lane.advance(3);
             lane.clear(keep);
             assert_eq!(lane.len(), usize::from(keep));

@@ -9,18 +9,19 @@
 //! In the example, three connections join a call, and one of them speaks:
 //!
 //! ```
+//! use drover_common::time::MonoTime;
 //! use drover_media::{Calls, MediaFrame, Participant};
 //! use drover_wire::id::{CallId, GroupId};
 //! use drover_wire::weald::frame::Frame;
 //!
 //! let call_id = CallId([1; 16]);
-//! let now_ms = 0;
+//! let now = MonoTime::ZERO;
 //! let calls_max = 8;
 //!
 //! let mut calls = Calls::new(Default::default());
 //! for id in ["alice", "bob", "carol"] {
 //!     let participant = Participant { id, hears: true };
-//!     calls.join(now_ms, call_id, GroupId([7; 32]), participant, calls_max).expect("the call has room");
+//!     calls.join(now, call_id, GroupId([7; 32]), participant, calls_max).expect("the call has room");
 //! }
 //!
 //! let mut message = Vec::new();
@@ -28,7 +29,7 @@
 //!
 //! let frame = MediaFrame::parse(&message).expect("it is a MEDIA frame");
 //! let mut listeners = Vec::new();
-//! calls.forward(now_ms, frame.call_id, "alice", |id| listeners.push(id));
+//! calls.forward(now, frame.call_id, "alice", |id| listeners.push(id));
 //! assert_eq!(listeners, ["bob", "carol"]);
 //! ```
 //!
@@ -39,6 +40,7 @@
 //! | [`calls`] | one shard's calls and their participants |
 //! | [`table`] | the process-wide table of open call ids |
 //! | `activity` | when a call was last active |
+//! | `atomic_time` | a point in time that threads share |
 //! | `sources` | the addresses from which participants are connected |
 //! | [`lane`] | one recipient's MEDIA queue, bounded in size and age, with a queue for each video |
 //! | [`drops`] | why a frame waits or is dropped |
@@ -50,6 +52,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod activity;
+mod atomic_time;
 pub mod budget;
 pub mod calls;
 pub mod drops;
@@ -63,6 +66,7 @@ mod unconfirmed;
 pub use budget::Sender;
 pub use calls::{Calls, JoinRefused, Participant, check_room};
 pub use drops::{Drops, Reason};
+pub use drover_common::time::MonoTime;
 pub use frame::{MediaFrame, VideoPiece};
 pub use lane::{Lane, LaneLimit};
 pub use table::CallTable;

@@ -2,6 +2,7 @@
 //! an address probably shares a queue with the call.
 
 use crate::activity::LastActivity;
+use drover_common::time::MonoTime;
 use hashbrown::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,13 +45,13 @@ impl Sources {
     }
 
     /// Whether somebody at `source` is in a call whose frames flow.
-    pub(crate) fn has_media_at(&self, source: &str, mono_ms: u64) -> bool {
+    pub(crate) fn has_media_at(&self, source: &str, now: MonoTime) -> bool {
         let sources = self.lock();
         sources
             .get(source)
             .into_iter()
             .flat_map(HashMap::values)
-            .any(|call| call.has_media(mono_ms))
+            .any(|call| call.has_media(now))
     }
 }
 

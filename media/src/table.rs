@@ -2,12 +2,14 @@
 //! lock. Whatever happens within a call only updates its [`LastActivity`].
 
 use crate::activity::LastActivity;
+use crate::atomic_time::AtomicTime;
 use crate::sources::Sources;
+use drover_common::time::MonoTime;
 use drover_wire::id::{CallId, GroupId};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 /// The ids of one shard's calls that were dropped for being idle. Any shard adds to them, and that shard takes them.
@@ -30,7 +32,7 @@ struct CallEntry {
     group: GroupId,
     life: Arc<LastActivity>,
     /// The time under which the call is listed in `Entries::checks`.
-    check_ms: u64,
+    check_at: MonoTime,
     dropped: DroppedCalls,
 }
 
@@ -38,7 +40,7 @@ struct CallEntry {
 struct Entries {
     by_id: HashMap<CallId, CallEntry>,
     /// The earliest time at which each call may be idle. A call that is not is listed again.
-    checks: BTreeSet<(u64, CallId)>,
+    checks: BTreeSet<(MonoTime, CallId)>,
 }
 
 /// The open call ids of all shards.
@@ -46,7 +48,7 @@ struct Entries {
 pub struct CallTable {
     calls: Mutex<Entries>,
     /// No call is idle before this time. It is written under the lock, and read without.
-    next_check_ms: AtomicU64,
+    next_check: AtomicTime,
     pub(crate) sources: Sources,
     is_uncapped: AtomicBool,
 }
@@ -74,37 +76,40 @@ impl CallTable {
     }
 
     /// Drops the idle calls of all shards. If the lock is taken, this does not wait but leaves them to the next join.
-    pub(crate) fn try_drop_idle(&self, mono_ms: u64) {
-        if mono_ms < self.next_check_ms.load(Ordering::Relaxed) {
+    pub(crate) fn try_drop_idle(&self, now: MonoTime) {
+        if now < self.next_check.load() {
             return;
         }
         match self.calls.try_lock() {
-            Ok(mut calls) => self.drop_idle(&mut calls, mono_ms),
-            Err(TryLockError::Poisoned(calls)) => self.drop_idle(&mut calls.into_inner(), mono_ms),
+            Ok(mut calls) => self.drop_idle(&mut calls, now),
+            Err(TryLockError::Poisoned(calls)) => self.drop_idle(&mut calls.into_inner(), now),
             Err(TryLockError::WouldBlock) => {}
         }
     }
 
-    fn drop_idle(&self, calls: &mut Entries, mono_ms: u64) {
-        while let Some(&(check_ms, call_id)) = calls.checks.first()
-            && check_ms <= mono_ms
+    fn drop_idle(&self, calls: &mut Entries, now: MonoTime) {
+        while let Some(&(check_at, call_id)) = calls.checks.first()
+            && check_at <= now
         {
             calls.checks.pop_first();
             let Some(entry) = calls.by_id.get_mut(&call_id) else {
                 continue;
             };
 
-            if entry.life.drop_if_idle(mono_ms) {
+            if entry.life.drop_if_idle(now) {
                 entry.dropped.lock().push(call_id);
                 calls.by_id.remove(&call_id);
             } else {
-                entry.check_ms = entry.life.idle_at_ms();
-                calls.checks.insert((entry.check_ms, call_id));
+                entry.check_at = entry.life.idle_at();
+                calls.checks.insert((entry.check_at, call_id));
             }
         }
 
-        let next_check_ms = calls.checks.first().map_or(u64::MAX, |(check_ms, _)| *check_ms);
-        self.next_check_ms.store(next_check_ms, Ordering::Relaxed);
+        let next_check = calls
+            .checks
+            .first()
+            .map_or(MonoTime::MAX, |(check_at, _)| *check_at);
+        self.next_check.store(next_check);
     }
 
     /// Opens a call that its group's shard does not have, unless the id is taken or `may_open` refuses. That function is
@@ -113,31 +118,31 @@ impl CallTable {
     /// Returns `None` if another group has a call with this id.
     pub(crate) fn insert<E>(
         &self,
-        mono_ms: u64,
+        now: MonoTime,
         call_id: CallId,
         group: GroupId,
         dropped: &DroppedCalls,
         may_open: impl FnOnce(usize) -> Result<(), E>,
     ) -> Result<Option<Arc<LastActivity>>, E> {
         let mut calls = self.calls();
-        self.drop_idle(&mut calls, mono_ms);
+        self.drop_idle(&mut calls, now);
         if let Some(entry) = calls.by_id.get(&call_id) {
             debug_assert!(entry.group != group, "a call of a group is on the group's shard");
             return Ok(None);
         }
         may_open(calls.by_id.len())?;
 
-        let life = Arc::new(LastActivity::new(mono_ms));
-        let check_ms = life.idle_at_ms();
+        let life = Arc::new(LastActivity::new(now));
+        let check_at = life.idle_at();
         let entry = CallEntry {
             group,
             life: life.clone(),
-            check_ms,
+            check_at,
             dropped: dropped.clone(),
         };
         calls.by_id.insert(call_id, entry);
-        calls.checks.insert((check_ms, call_id));
-        self.next_check_ms.fetch_min(check_ms, Ordering::Relaxed);
+        calls.checks.insert((check_at, call_id));
+        self.next_check.store_if_earlier(check_at);
         Ok(Some(life))
     }
 
@@ -155,14 +160,14 @@ impl CallTable {
         if let Some(entry) = by_id.get(&call_id)
             && Arc::ptr_eq(&entry.life, life)
         {
-            checks.remove(&(entry.check_ms, call_id));
+            checks.remove(&(entry.check_at, call_id));
             by_id.remove(&call_id);
         }
     }
 
     /// Whether a participant is connected from `source`, and its call has had a MEDIA frame in the last two seconds.
-    pub fn has_media_at(&self, source: &str, mono_ms: u64) -> bool {
-        self.sources.has_media_at(source, mono_ms)
+    pub fn has_media_at(&self, source: &str, now: MonoTime) -> bool {
+        self.sources.has_media_at(source, now)
     }
 }
 
@@ -182,15 +187,15 @@ mod tests {
         let group = GroupId([1; 32]);
         let who = |id: u8| Participant { id, hears: true };
         let mut calls = Calls::new(table.clone());
-        calls.join(0, call_id, group, who(1), 8).unwrap();
+        calls.join(MonoTime::ZERO, call_id, group, who(1), 8).unwrap();
 
         let locked = table.calls();
         let (done, is_done) = mpsc::channel();
         let shard = thread::spawn(move || {
-            for mono_ms in [1, IDLE_MS] {
-                calls.join(mono_ms, call_id, group, who(1), 8).unwrap();
-                calls.join(mono_ms, call_id, group, who(2), 8).unwrap();
-                calls.leave(mono_ms, call_id, group, 2).unwrap();
+            for now in [1, IDLE_MS].map(MonoTime::from_ms) {
+                calls.join(now, call_id, group, who(1), 8).unwrap();
+                calls.join(now, call_id, group, who(2), 8).unwrap();
+                calls.leave(now, call_id, group, 2).unwrap();
             }
             done.send(()).unwrap();
             calls.gone(1);

@@ -15,6 +15,7 @@
 mod check;
 
 use check::{Checks, Finding, LATE_MS, Mark};
+use drover_common::time::MonoTime;
 use std::collections::VecDeque;
 
 /// The time between the relay's pings while answers come in time and sending is not limited. Pings are this rare because
@@ -52,7 +53,7 @@ const WINDOW_FOR_MS: u64 = 5_000;
 /// behind it.
 const WINDOW_KEPT_PERCENT: u64 = 85;
 /// If no MEDIA frame is sent for this long, the call counts as ended. Likewise, if the send window has held nothing
-/// back for this long when `State::Windowed` reaches its `until_ms`, it is no longer needed and sending becomes
+/// back for this long when `State::Windowed` reaches its `until`, it is no longer needed and sending becomes
 /// unlimited.
 const QUIET_MS: u64 = 2_000;
 /// A video counts as having a backlog for this long after one of its frames was found to have waited [`LATE_MS`]. That
@@ -74,25 +75,25 @@ enum State {
     Silent,
     /// Nothing but pings is sent until the peer's answers have confirmed all bytes in flight.
     Draining,
-    /// The probe, a ping that measures the round trip of the empty path, was sent at `at_ms`. Nothing else is sent in
+    /// The probe, a ping that measures the round trip of the empty path, was sent at `at`. Nothing else is sent in
     /// that millisecond, because bytes in the same packet would lengthen the measured round trip.
-    Probing { at_ms: u64 },
-    /// At most `Unconfirmed::window_bytes` may be unconfirmed, until the time `until_ms`. `full_ms` is when this state
+    Probing { at: MonoTime },
+    /// At most `Unconfirmed::window_bytes` may be unconfirmed, until the time `until`. `full_at` is when this state
     /// began, or when the limit last held bytes back.
-    Windowed { until_ms: u64, full_ms: u64 },
+    Windowed { until: MonoTime, full_at: MonoTime },
 }
 
 /// How much of the sent bytes a peer had confirmed, and when.
 #[derive(Clone, Copy, Debug, Default)]
 struct Confirmed {
     bytes: u64,
-    at_ms: u64,
+    at: MonoTime,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Ping {
     number: u8,
-    at_ms: u64,
+    at: MonoTime,
     /// The total of sent bytes that the ping's answer confirms.
     bytes: u64,
     /// What the peer had confirmed when the ping was sent.
@@ -119,16 +120,16 @@ pub struct Unconfirmed {
     /// answered a ping, and until then sending is not limited.
     round_trip_ms: Option<u64>,
     /// When the peer last sent something that an answer may be waiting behind.
-    heard_ms: u64,
+    heard_at: MonoTime,
     checks: Checks,
     /// Whether the latest probe was slow, so that the next one has to confirm it.
     is_probe_repeated: bool,
     /// The most bytes that may be unconfirmed in [`State::Windowed`].
     window_bytes: u64,
     /// When the call counts as ended, unless another frame is sent.
-    call_until_ms: u64,
+    call_until: MonoTime,
     /// Until this time, a video counts as having a [backlog](BACKLOG_FOR_MS).
-    backlog_until_ms: u64,
+    backlog_until: MonoTime,
     /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
     /// each lost segment, so one late pong is allowed to shrink the window only a little. A loss does not delay
     /// QUIC's acknowledgements.
@@ -152,14 +153,14 @@ impl Unconfirmed {
 
     /// Notes that a MEDIA frame is to be sent. Outside a call there are no pings and no limit.
     #[inline]
-    pub fn note_media(&mut self, now_ms: u64) {
-        self.call_until_ms = now_ms + QUIET_MS;
+    pub fn note_media(&mut self, now: MonoTime) {
+        self.call_until = now + QUIET_MS;
     }
 
     /// Whether a MEDIA frame was sent so recently that the call still counts as going on.
     #[inline]
-    pub fn is_in_call(&self, now_ms: u64) -> bool {
-        now_ms < self.call_until_ms
+    pub fn is_in_call(&self, now: MonoTime) -> bool {
+        now < self.call_until
     }
 
     /// Counts bytes of any kind that were sent, since all of them share the path's queues.
@@ -170,34 +171,34 @@ impl Unconfirmed {
 
     /// Notes that the peer was sending something else at this time, behind which its answers may be waiting.
     #[inline]
-    pub fn heard(&mut self, at_ms: u64) {
-        self.heard_ms = at_ms;
+    pub fn heard(&mut self, at: MonoTime) {
+        self.heard_at = at;
     }
 
     /// Notes that so many frames were dropped because they had waited too long. Only the relay has such a queue.
     #[inline]
-    pub fn note_shed(&mut self, frames: usize, now_ms: u64) {
+    pub fn note_shed(&mut self, frames: usize, now: MonoTime) {
         match &mut self.state {
             _ if frames == 0 => {}
-            State::Free => self.checks.note_shed(now_ms),
+            State::Free => self.checks.note_shed(now),
             // The path is still too narrow, even if the transport's own limit happens to be below the window.
-            State::Windowed { full_ms, .. } => *full_ms = now_ms,
+            State::Windowed { full_at, .. } => *full_at = now,
             _ => {}
         }
     }
 
     /// Notes for how long the oldest frame of marked video has been waiting. Only the relay has such a queue.
     #[inline]
-    pub fn note_video_wait(&mut self, waited_ms: u64, now_ms: u64) {
+    pub fn note_video_wait(&mut self, waited_ms: u64, now: MonoTime) {
         if waited_ms >= LATE_MS {
-            self.backlog_until_ms = now_ms + BACKLOG_FOR_MS;
+            self.backlog_until = now + BACKLOG_FOR_MS;
         }
     }
 
     /// Notes that a long transfer is being sent beside the call. That fills any queue on the path faster than a check
     /// could show it, so a late answer is enough to limit the sender.
-    pub fn note_download(&mut self, now_ms: u64) {
-        if self.state == State::Free && now_ms < self.call_until_ms && self.is_answer_late(now_ms) {
+    pub fn note_download(&mut self, now: MonoTime) {
+        if self.state == State::Free && now < self.call_until && self.is_answer_late(now) {
             self.state = State::Draining;
             self.checks.stop();
         }
@@ -233,13 +234,13 @@ impl Unconfirmed {
     /// send them as soon as the pause is over.
     #[inline]
     pub fn is_pausing(&self) -> bool {
-        self.pause_due_ms().is_some()
+        self.pause_due_at().is_some()
     }
 
     /// During a [pause](Self::is_pausing), when the sender has to try a write again even if it has no new frame.
     #[inline]
-    pub fn pause_due_ms(&self) -> Option<u64> {
-        self.checks.pause_due_ms()
+    pub fn pause_due_at(&self) -> Option<MonoTime> {
+        self.checks.pause_due_at()
     }
 
     /// Whether the path is known to be too narrow, so that the send window applies or is being measured.
@@ -250,7 +251,7 @@ impl Unconfirmed {
     /// Starts, continues or ends checks and the limiting of the sender as time passes. Limiting ends when the call
     /// does, when the peer stops answering, or when the send window has expired without having been needed lately.
     #[inline]
-    pub fn advance(&mut self, now_ms: u64) {
+    pub fn advance(&mut self, now: MonoTime) {
         if self.state == State::Free && self.pings.is_empty() && !self.checks.is_running() {
             return;
         }
@@ -260,31 +261,30 @@ impl Unconfirmed {
 
         // A full window is meant to cause one queueing delay, so twice that leaves a margin for a timely answer.
         let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
-        let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
-        let unanswered_ms = now_ms.saturating_sub(due_ms.max(self.confirmed.at_ms));
-        let is_silent = unanswered_ms > SILENCE_MS && now_ms > self.heard_ms + SILENCE_MS;
+        let due_at = self.pings.front().map_or(now, |ping| ping.at + limit_ms);
+        let unanswered_ms = now.ms_since(due_at.max(self.confirmed.at));
+        let is_silent = unanswered_ms > SILENCE_MS && now > self.heard_at + SILENCE_MS;
 
         self.state = match self.state {
             // A peer that has stopped answering pings would otherwise never hear its call again.
-            _ if unanswered_ms > ANSWER_TIMEOUT_MS || now_ms >= self.call_until_ms => State::Free,
+            _ if unanswered_ms > ANSWER_TIMEOUT_MS || now >= self.call_until => State::Free,
             State::Free | State::Silent if is_silent && self.bytes() > HARMLESS_BYTES => State::Silent,
             State::Free | State::Silent => State::Free,
-            _ if now_ms > due_ms => State::Draining,
+            _ if now > due_at => State::Draining,
             // `pinged` ended the draining by sending the probe. Bytes written in a later millisecond queue behind it
             // in packets of their own, so they need not await its answer.
-            State::Probing { at_ms } if now_ms > at_ms => State::Windowed {
+            State::Probing { at } if now > at => State::Windowed {
                 // Before each probe, nothing is sent for a round trip while the bytes in flight are confirmed. Five
                 // round trips between probes keep that pause a small share of the time on a long path too.
-                until_ms: now_ms + WINDOW_FOR_MS + 5 * round_trip_ms,
-                full_ms: now_ms,
+                until: now + WINDOW_FOR_MS + 5 * round_trip_ms,
+                full_at: now,
             },
-            State::Windowed { until_ms, .. } if now_ms < until_ms && self.is_holding() => State::Windowed {
-                until_ms,
-                full_ms: now_ms,
-            },
-            State::Windowed { until_ms, full_ms } if now_ms >= until_ms => {
+            State::Windowed { until, .. } if now < until && self.is_holding() => {
+                State::Windowed { until, full_at: now }
+            }
+            State::Windowed { until, full_at } if now >= until => {
                 // A window that is still needed is renewed, which begins with draining the path for a new probe.
-                let was_full_lately = now_ms < full_ms + QUIET_MS;
+                let was_full_lately = now < full_at + QUIET_MS;
                 if was_full_lately {
                     State::Draining
                 } else {
@@ -294,44 +294,44 @@ impl Unconfirmed {
             state => state,
         };
 
-        self.advance_check(round_trip_ms, now_ms);
+        self.advance_check(round_trip_ms, now);
     }
 
     /// Starts, continues or gives up a check. Checks are needed only while a call is sent without limit.
-    fn advance_check(&mut self, round_trip_ms: u64, now_ms: u64) {
+    fn advance_check(&mut self, round_trip_ms: u64, now: MonoTime) {
         if self.is_narrow() {
-            self.checks.note_narrow(now_ms);
+            self.checks.note_narrow(now);
         }
-        if self.state != State::Free || now_ms >= self.call_until_ms || self.pings.len() >= PINGS_MAX {
+        if self.state != State::Free || now >= self.call_until || self.pings.len() >= PINGS_MAX {
             self.checks.stop();
             return;
         }
 
-        self.checks.advance(now_ms);
-        if self.is_answer_late(now_ms) && self.bytes() > HARMLESS_BYTES {
-            self.checks.start_if_late(round_trip_ms, now_ms);
+        self.checks.advance(now);
+        if self.is_answer_late(now) && self.bytes() > HARMLESS_BYTES {
+            self.checks.start_if_late(round_trip_ms, now);
         }
     }
 
     /// Whether a ping should be sent now, before any other data. A ping is sent even if `allowance` is 0.
     #[inline]
-    pub fn wants_ping(&self, now_ms: u64) -> bool {
-        if now_ms >= self.call_until_ms || self.pings.len() >= PINGS_MAX {
+    pub fn wants_ping(&self, now: MonoTime) -> bool {
+        if now >= self.call_until || self.pings.len() >= PINGS_MAX {
             return false;
         }
         let Some(last) = &self.last_ping else {
             return true;
         };
         if self.checks.is_running() {
-            return self.checks.wants_ping(now_ms);
+            return self.checks.wants_ping(now);
         }
 
         let new_bytes = self.sent_bytes.saturating_sub(last.bytes);
         match self.state {
-            State::Free | State::Silent if self.is_uplink || self.is_answer_late(now_ms) => {
-                now_ms >= last.at_ms + PROMPT_PING_MS
+            State::Free | State::Silent if self.is_uplink || self.is_answer_late(now) => {
+                now >= last.at + PROMPT_PING_MS
             }
-            State::Free | State::Silent => now_ms >= last.at_ms + PING_MS,
+            State::Free | State::Silent => now >= last.at + PING_MS,
             State::Draining => new_bytes > 0 || self.pings.is_empty(),
             State::Probing { .. } => false,
             // The window is full. If an earlier ping is still unanswered, the next ping waits for that answer, so that
@@ -339,15 +339,15 @@ impl Unconfirmed {
             State::Windowed { .. } if self.is_holding() => self.pings.is_empty(),
             State::Windowed { .. } => {
                 new_bytes >= (self.window_bytes / 4).max(PING_GAP_BYTES_MIN)
-                    || (new_bytes > 0 && now_ms >= last.at_ms + WINDOW_PING_MS)
+                    || (new_bytes > 0 && now >= last.at + WINDOW_PING_MS)
             }
         }
     }
 
     /// Whether the oldest unanswered ping should have been answered by now.
-    fn is_answer_late(&self, now_ms: u64) -> bool {
+    fn is_answer_late(&self, now: MonoTime) -> bool {
         let awaited = self.pings.front().zip(self.round_trip_ms);
-        awaited.is_some_and(|(ping, round_trip_ms)| now_ms > ping.at_ms + round_trip_ms + LATE_MS)
+        awaited.is_some_and(|(ping, round_trip_ms)| now > ping.at + round_trip_ms + LATE_MS)
     }
 
     /// The number of the next ping. Numbers wrap around.
@@ -357,22 +357,22 @@ impl Unconfirmed {
 
     /// Records that a ping is being sent. `queued_bytes` counts what is still to be written up to the end of the ping.
     /// The ping's answer confirms those bytes too, but they must still be passed to [`Self::sent`] once written.
-    pub fn pinged(&mut self, queued_bytes: usize, now_ms: u64) {
+    pub fn pinged(&mut self, queued_bytes: usize, now: MonoTime) {
         if self.bytes() + queued_bytes as u64 <= PROBE_BYTES_MAX {
             // The path is empty. Restart the interval over which its delivery rate is measured, because idle time says
             // nothing about that rate.
-            self.confirmed.at_ms = now_ms;
+            self.confirmed.at = now;
             if self.state == State::Draining {
-                self.state = State::Probing { at_ms: now_ms };
+                self.state = State::Probing { at: now };
             }
         }
 
         let ping = Ping {
             number: self.next_number(),
-            at_ms: now_ms,
+            at: now,
             bytes: self.confirmed.bytes.max(self.sent_bytes + queued_bytes as u64),
             confirmed_before: self.confirmed,
-            mark: self.checks.pinged(now_ms),
+            mark: self.checks.pinged(now),
         };
         self.pings.push_back(ping);
         self.last_ping = Some(ping);
@@ -385,53 +385,53 @@ impl Unconfirmed {
 
     /// Handles a WebSocket pong for the ping with this number. It also counts as the answer to all earlier pings. A
     /// number that belongs to no unanswered ping is ignored.
-    pub fn answer_number(&mut self, number: u8, now_ms: u64) {
+    pub fn answer_number(&mut self, number: u8, now: MonoTime) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
             self.has_pongs = true;
             for _ in 0..=place {
-                self.answer_oldest(now_ms);
+                self.answer_oldest(now);
             }
         }
     }
 
-    /// Handles QUIC's acknowledgement of a packet that was sent at `sent_ms`. It counts as the answer to every ping
+    /// Handles QUIC's acknowledgement of a packet that was sent at `sent_at`. It counts as the answer to every ping
     /// that was recorded at or before that time.
-    pub fn answer_until(&mut self, sent_ms: u64, now_ms: u64) {
-        while self.pings.front().is_some_and(|ping| ping.at_ms <= sent_ms) {
-            self.answer_oldest(now_ms);
+    pub fn answer_until(&mut self, sent_at: MonoTime, now: MonoTime) {
+        while self.pings.front().is_some_and(|ping| ping.at <= sent_at) {
+            self.answer_oldest(now);
         }
     }
 
     /// Handles the answer to the oldest unanswered ping: confirms the bytes sent before it, and updates the round trip,
     /// the send window and the running check.
-    pub fn answer_oldest(&mut self, now_ms: u64) {
+    pub fn answer_oldest(&mut self, now: MonoTime) {
         let Some(ping) = self.pings.pop_front() else {
             return;
         };
         self.confirmed = Confirmed {
             bytes: ping.bytes,
-            at_ms: now_ms,
+            at: now,
         };
 
-        let taken_ms = now_ms.saturating_sub(ping.at_ms);
-        self.measure(&ping, taken_ms, now_ms);
+        let taken_ms = now.ms_since(ping.at);
+        self.measure(&ping, taken_ms, now);
 
         let round_trip_ms = self.round_trip_ms.unwrap_or(taken_ms);
-        let finding = self.checks.answered(ping.mark, taken_ms, round_trip_ms, now_ms);
+        let finding = self.checks.answered(ping.mark, taken_ms, round_trip_ms, now);
         match finding {
             // The result of a check that overlapped an earlier one comes too late to matter.
             _ if self.is_narrow() => {}
             Some(Finding::OwnQueue) => self.state = State::Draining,
             // A video's backlog fills the congestion window, behind which a check cannot show the sender's own queue.
             // So the checks go on. Speech alone needs them to end, since each of them pauses it.
-            Some(Finding::LongerPath) if now_ms < self.backlog_until_ms => {}
+            Some(Finding::LongerPath) if now < self.backlog_until => {}
             Some(Finding::LongerPath) => self.round_trip_ms = Some(taken_ms),
             None => {}
         }
     }
 
     /// Updates the round trip and the send window with the answer to `ping`.
-    fn measure(&mut self, ping: &Ping, taken_ms: u64, now_ms: u64) {
+    fn measure(&mut self, ping: &Ping, taken_ms: u64, now: MonoTime) {
         let known_ms = self.round_trip_ms.unwrap_or(taken_ms);
         let delivered_bytes = ping.bytes.saturating_sub(ping.confirmed_before.bytes);
         if delivered_bytes <= PROBE_BYTES_MAX {
@@ -458,7 +458,7 @@ impl Unconfirmed {
         // The window is what the path delivers in the target time, at the rate that this answer shows.
         let round_trip_ms = known_ms.min(taken_ms);
         let target_ms = round_trip_ms + queue_ms(round_trip_ms);
-        let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
+        let elapsed_ms = now.ms_since(ping.confirmed_before.at).max(1);
         let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
         // Unlike a QUIC acknowledgement, a WebSocket pong is delayed by each lost TCP segment, so a late one says
         // little about the path's rate. The first pong sets `has_pongs`, which thus marks a WebSocket connection.

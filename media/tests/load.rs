@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
+use drover_common::time::{MonoTime, WallTime};
 use drover_media::limits::{
     BYTES_PER_WINDOW, FRAMES_PER_STREAM, IDLE_MS, LANE_AGE_MS_MAX, LANE_FRAMES_MAX, PARTICIPANTS_MAX,
     STREAMS_MAX,
@@ -20,7 +21,7 @@ use std::sync::Arc;
 const CALLS: usize = 80;
 const PEOPLE: usize = CALLS * PARTICIPANTS_MAX;
 /// The offset of the wall clock from the monotonic clock.
-const WALL_MS: u64 = 1_700_000_000_000;
+const WALL_START: WallTime = WallTime::from_ms(1_700_000_000_000);
 
 /// A small deterministic generator (splitmix64).
 struct Random(u64);
@@ -64,7 +65,7 @@ struct Heard {
     from: usize,
     stream: u8,
     seq: u64,
-    sent_ms: u64,
+    sent_at: MonoTime,
 }
 
 #[derive(Default)]
@@ -74,19 +75,19 @@ struct Person {
     /// The sequence number of each of its streams.
     seqs: HashMap<u8, u64>,
     /// The time, stream and size of its recently accepted frames.
-    accepted: VecDeque<(u64, u8, usize)>,
+    accepted: VecDeque<(MonoTime, u8, usize)>,
     accepted_total: u64,
     refused: u64,
     /// Frames sent while it was in no call. They still count against its limits.
     denied: u64,
-    complaints: VecDeque<u64>,
+    complaints: VecDeque<MonoTime>,
     /// Frames that were queued for it, sent to it, shed for it.
     queued: u64,
     heard: u64,
     shed: u64,
     /// The last frame of each stream it heard.
     last: HashMap<(usize, u8), u64>,
-    asleep_until_ms: u64,
+    asleep_until: MonoTime,
 }
 
 struct World {
@@ -97,7 +98,7 @@ struct World {
     rooms: Vec<Vec<usize>>,
     calls: Calls<usize>,
     table: Arc<CallTable>,
-    now_ms: u64,
+    now: MonoTime,
 }
 
 fn call_id(room: usize) -> CallId {
@@ -113,7 +114,7 @@ fn frame(room: usize, heard: Heard, ct_bytes: usize) -> Bytes {
     let mut ct = vec![0; ct_bytes.max(17)];
     ct[0] = heard.stream;
     ct[1..9].copy_from_slice(&(heard.from as u64).to_be_bytes());
-    ct[9..17].copy_from_slice(&heard.sent_ms.to_be_bytes());
+    ct[9..17].copy_from_slice(&heard.sent_at.as_ms().to_be_bytes());
     let mut out = Vec::new();
     Frame::Media {
         call_id: call_id(room),
@@ -133,7 +134,7 @@ fn read(bytes: &[u8]) -> (CallId, Heard) {
         from: u64::from_be_bytes(ct[1..9].try_into().unwrap()) as usize,
         stream: ct[0],
         seq,
-        sent_ms: u64::from_be_bytes(ct[9..17].try_into().unwrap()),
+        sent_at: MonoTime::from_ms(u64::from_be_bytes(ct[9..17].try_into().unwrap())),
     };
     (call_id, heard)
 }
@@ -160,7 +161,7 @@ impl World {
             rooms: vec![Vec::new(); CALLS],
             calls: Calls::new(table.clone()),
             table,
-            now_ms: 1_000,
+            now: MonoTime::from_ms(1_000),
         };
         for who in 0..PEOPLE {
             world.join(who);
@@ -178,7 +179,7 @@ impl World {
         let participant = Participant { id: who, hears: true };
         let joined = self
             .calls
-            .join(self.now_ms, call_id(room), group(room), participant, CALLS);
+            .join(self.now, call_id(room), group(room), participant, CALLS);
         joined.expect("there is a place");
         if !self.rooms[room].contains(&who) {
             self.rooms[room].push(who);
@@ -191,7 +192,7 @@ impl World {
             self.calls.gone(who);
         } else {
             self.calls
-                .leave(self.now_ms, call_id(room), group(room), who)
+                .leave(self.now, call_id(room), group(room), who)
                 .expect("its own call");
         }
         self.rooms[room].retain(|other| *other != who);
@@ -209,12 +210,12 @@ impl World {
             from: who,
             stream,
             seq,
-            sent_ms: self.now_ms,
+            sent_at: self.now,
         };
         let bytes = frame(room, heard, ct_bytes);
         let frame = MediaFrame::parse(&bytes).expect("the fixed layout");
-        let wall_ms = WALL_MS + self.now_ms;
-        if self.people[who].sender.charge(wall_ms, &frame).is_err() {
+        let wall = WALL_START + (self.now - MonoTime::ZERO);
+        if self.people[who].sender.charge(wall, &frame).is_err() {
             self.people[who].refused += 1;
             self.complain(who);
             return;
@@ -223,7 +224,7 @@ impl World {
         let mut to = Vec::new();
         let count = self
             .calls
-            .forward(self.now_ms, call_id(room), who, |recipient| to.push(recipient));
+            .forward(self.now, call_id(room), who, |recipient| to.push(recipient));
         if !self.rooms[room].contains(&who) {
             assert_eq!(
                 (count, to.len()),
@@ -241,41 +242,41 @@ impl World {
             .collect();
         assert_eq!(count, Some(to.len()));
         assert_eq!(to, others, "everybody else, once, in the order they joined");
-        let (now_ms, person) = (self.now_ms, &mut self.people[who]);
-        person.accepted.push_back((now_ms, stream, frame.ct_bytes));
+        let (now, person) = (self.now, &mut self.people[who]);
+        person.accepted.push_back((now, stream, frame.ct_bytes));
         person.accepted_total += 1;
         for recipient in to {
             let recipient = &mut self.people[recipient];
-            recipient.shed += recipient.lane.push(now_ms, bytes.clone()).total() as u64;
+            recipient.shed += recipient.lane.push(now, bytes.clone()).total() as u64;
             recipient.queued += 1;
             assert!(recipient.lane.len() <= LANE_FRAMES_MAX);
         }
     }
 
     fn complain(&mut self, who: usize) {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let person = &mut self.people[who];
-        if person.sender.may_complain(WALL_MS + now_ms) {
+        if person.sender.may_complain(WALL_START + (now - MonoTime::ZERO)) {
             assert!(
-                person.complaints.back().is_none_or(|at| now_ms - at >= 1_000),
+                person.complaints.back().is_none_or(|at| now - *at >= 1_000),
                 "one a second"
             );
-            person.complaints.push_back(now_ms);
+            person.complaints.push_back(now);
         }
     }
 
     /// Checks the rate limits against the test's own count.
     fn check_budgets(&mut self, who: usize) {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let accepted = &mut self.people[who].accepted;
-        while accepted.front().is_some_and(|(at, ..)| now_ms - at >= 60_000) {
+        while accepted.front().is_some_and(|(at, ..)| now - *at >= 60_000) {
             accepted.pop_front();
         }
         // Windows are fixed rather than sliding, so an interval of one window's length can overlap two.
         let bytes: usize = accepted.iter().map(|(_, _, bytes)| bytes).sum();
         assert!(bytes as u64 <= 2 * BYTES_PER_WINDOW, "{who}");
         let mut second: HashMap<u8, u32> = HashMap::new();
-        for (_, stream, _) in accepted.iter().rev().take_while(|(at, ..)| now_ms - at < 1_000) {
+        for (_, stream, _) in accepted.iter().rev().take_while(|(at, ..)| now - *at < 1_000) {
             *second.entry(*stream).or_default() += 1;
         }
         assert!(second.len() <= 2 * STREAMS_MAX, "{who}");
@@ -288,12 +289,12 @@ impl World {
     /// Writes the queued frames of every participant that is reading, some of them only in part.
     fn write(&mut self) {
         for who in 0..PEOPLE {
-            let now_ms = self.now_ms;
-            if now_ms < self.people[who].asleep_until_ms {
+            let now = self.now;
+            if now < self.people[who].asleep_until {
                 continue;
             }
             let person = &mut self.people[who];
-            person.shed += person.lane.expire(now_ms).total() as u64;
+            person.shed += person.lane.expire(now).total() as u64;
             let begun = person.lane.is_begun();
             let whole: Vec<Vec<u8>> = person.lane.pieces().map(<[u8]>::to_vec).collect();
             let is_full = self.kinds[who] == Kind::Slow && !begun && self.random.one_in(3);
@@ -305,7 +306,7 @@ impl World {
                 let (call, heard) = read(bytes);
                 assert_eq!(call, call_id(Self::room_of(who)), "its own call");
                 assert_ne!(heard.from, who, "never an echo");
-                assert!(now_ms - heard.sent_ms <= LANE_AGE_MS_MAX, "never late");
+                assert!(now - heard.sent_at <= LANE_AGE_MS_MAX, "never late");
                 let last = person.last.insert((heard.from, heard.stream), heard.seq);
                 assert!(last.is_none_or(|last| last < heard.seq), "in order, once");
                 if is_full {
@@ -324,9 +325,9 @@ impl World {
 
     /// Simulates one millisecond.
     fn step(&mut self) {
-        let now_ms = self.now_ms;
+        let now = self.now;
         for who in 0..PEOPLE {
-            let phase = (now_ms + who as u64 * 7) % 1_000;
+            let phase = (now.as_ms() + who as u64 * 7) % 1_000;
             match self.kinds[who] {
                 Kind::Good | Kind::Slow if phase.is_multiple_of(20) => self.send(who, 1, 160),
                 Kind::Loud => {
@@ -339,14 +340,14 @@ impl World {
                 _ => {}
             }
             if self.kinds[who] == Kind::Slow
-                && self.people[who].asleep_until_ms <= now_ms
+                && self.people[who].asleep_until <= now
                 && self.random.one_in(2_000)
             {
-                self.people[who].asleep_until_ms = now_ms + 100 + self.random.next() % 3_000;
+                self.people[who].asleep_until = now + 100 + self.random.next() % 3_000;
             }
         }
         self.write();
-        self.now_ms += 1;
+        self.now += 1;
     }
 }
 
@@ -465,14 +466,14 @@ fn a_run_repeats() {
 #[test]
 fn silence_and_departure_empty_the_table() {
     let (mut world, _) = run(11, 2);
-    world.now_ms += IDLE_MS;
+    world.now += IDLE_MS;
     let stranger = Participant {
         id: PEOPLE,
         hears: true,
     };
     world
         .calls
-        .join(world.now_ms, CallId([200; 16]), group(200), stranger, CALLS)
+        .join(world.now, CallId([200; 16]), group(200), stranger, CALLS)
         .expect("room for one");
     assert_eq!(world.table.open(), 1);
     world.calls.gone(PEOPLE);

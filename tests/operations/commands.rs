@@ -2,6 +2,7 @@
 
 use crate::assert_ends;
 use drover_client::{Connection, Error, Hello, SealedEnvelope};
+use drover_common::time::WallTime;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
 use drover_test_support::relay::{Relay, banner, program, settings};
@@ -122,7 +123,7 @@ fn an_expired_first_invite_is_not_printed() {
     let folder = relay.data.path().join("store");
     fs::remove_dir_all(&folder).unwrap();
     let realm = RealmId("ws:relay.example".into());
-    let in_1970 = drover_engine::weald::bootstrap::mint(&realm, 1, true)
+    let in_1970 = drover_engine::weald::bootstrap::mint(&realm, WallTime::from_ms(1), true)
         .unwrap()
         .into_batch();
     let store = Embedded::open(&folder).unwrap();

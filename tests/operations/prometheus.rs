@@ -7,6 +7,7 @@ use drover_client::wire::id::Hash;
 use drover_client::wire::weald::blob::Request;
 use drover_client::wire::weald::frame::Frame;
 use drover_client::{Connection, Dialer, Endpoint, Hello, Identity, Transport};
+use drover_common::time::WallTime;
 use drover_engine::weald::tenant::Limit;
 use drover_engine::weald::{bootstrap, workspace_id};
 use drover_storage::embedded::Embedded;
@@ -222,7 +223,7 @@ async fn every_query_of_the_dashboard_has_data() {
 fn store_workspace(store: &Embedded, name: &str, limits: &[(Limit, Option<u64>)]) -> Banner {
     let realm = workspace_id(name);
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    let minted = bootstrap::mint(&realm, now_ms, false)
+    let minted = bootstrap::mint(&realm, WallTime::from_ms(now_ms), false)
         .unwrap()
         .with_limits(limits);
     let token = String::from_iter(minted.banner.token.0.map(|byte| format!("{byte:02x}")));

@@ -1,5 +1,6 @@
 //! The clocks, which a shard reads once per turn, and the batching delay between turns.
 
+use drover_common::time::{MonoTime, WallTime};
 use drover_engine::Now;
 use rustix::time::ClockId;
 use std::ops::Range;
@@ -14,14 +15,14 @@ pub(crate) fn begin() {
     LazyLock::force(&START);
 }
 
-/// Converts an instant to monotonic milliseconds.
-pub(crate) fn mono_ms(at: Instant) -> u64 {
-    at.saturating_duration_since(*START).as_millis() as u64
+/// Converts an instant to a point on the monotonic clock, rounded down to a millisecond.
+pub(crate) fn mono(at: Instant) -> MonoTime {
+    MonoTime::from_ms(at.saturating_duration_since(*START).as_millis() as u64)
 }
 
-/// The instant at which so many monotonic milliseconds begin.
-pub(crate) fn instant(mono_ms: u64) -> Instant {
-    *START + Duration::from_millis(mono_ms)
+/// The instant at which the millisecond `mono` begins.
+pub(crate) fn instant(mono: MonoTime) -> Instant {
+    *START + Duration::from_millis(mono.as_ms())
 }
 
 /// The engine's time for a turn that begins at `at`. The wall clock is read anew each time, so that clock changes (and
@@ -29,8 +30,8 @@ pub(crate) fn instant(mono_ms: u64) -> Instant {
 pub(crate) fn now(at: Instant) -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now {
-        mono_ms: mono_ms(at),
-        wall_ms: wall.as_millis() as u64,
+        mono: mono(at),
+        wall: WallTime::from_ms(wall.as_millis() as u64),
     }
 }
 

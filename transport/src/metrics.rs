@@ -11,6 +11,7 @@ use crate::driver::Buffers;
 use crate::limits::connections::{ConnectionLimit, Refusal};
 use crate::metrics::histogram::{Buckets, Scale};
 use causes::CauseLog;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::Counter;
 use drover_engine::core::effects::CloseReason;
@@ -88,7 +89,7 @@ impl Metrics {
     }
 
     /// Counts and logs a refusal at a connection limit, and returns its cause.
-    pub(crate) fn refused(&self, refusal: Refusal, limit: &ConnectionLimit, now_ms: u64) -> Cause {
+    pub(crate) fn refused(&self, refusal: Refusal, limit: &ConnectionLimit, now: MonoTime) -> Cause {
         let (counter, name, cause) = match refusal {
             Refusal::Share => (
                 &self.refused_share,
@@ -98,29 +99,28 @@ impl Metrics {
             Refusal::Ceiling => (&self.refused_ceiling, "connections", Cause::ConnectionLimit),
         };
         counter.add(1);
-        self.refusals
-            .refused(now_ms, name, limit.setting().unwrap_or(FIXED));
+        self.refusals.refused(now, name, limit.setting().unwrap_or(FIXED));
         cause
     }
 
     /// Counts and logs a refusal at the limit on half-open sockets, and returns its cause.
-    pub(crate) fn refused_half_open(&self, now_ms: u64) -> Cause {
+    pub(crate) fn refused_half_open(&self, now: MonoTime) -> Cause {
         self.accept_half_open.add(1);
-        self.refusals.refused(now_ms, "half_open", FIXED);
+        self.refusals.refused(now, "half_open", FIXED);
         Cause::TooManyHandshakes
     }
 
     /// Counts and logs sockets that were closed for lack of descriptors, and returns their cause.
-    pub(crate) fn refused_open_files(&self, sockets: u64, now_ms: u64) -> Cause {
+    pub(crate) fn refused_open_files(&self, sockets: u64, now: MonoTime) -> Cause {
         self.accept_descriptor_limit.add(sockets);
-        self.refusals.refused(now_ms, "open_files", "ulimit -n");
+        self.refusals.refused(now, "open_files", "ulimit -n");
         Cause::OutOfDescriptors
     }
 
     /// Logs a transfer that was closed because the system has refused its thread, and returns its cause.
-    pub(crate) fn refused_tasks(&self, now_ms: u64) -> Cause {
+    pub(crate) fn refused_tasks(&self, now: MonoTime) -> Cause {
         self.refusals
-            .refused(now_ms, "tasks", "TasksMax=, pids.max or ulimit -u");
+            .refused(now, "tasks", "TasksMax=, pids.max or ulimit -u");
         Cause::OutOfTasks
     }
 

@@ -31,6 +31,7 @@ use crate::shard::stop::Stop;
 use crate::shard::turn::{self, Turn};
 use drover_common::process::threads::{self, Thread};
 use drover_common::prometheus::Histogram;
+use drover_common::time::MonoTime;
 use drover_engine::core::{ConnId, Mail, Protocol, RulesFactory};
 use drover_engine::weald::metrics::Metrics as EngineMetrics;
 use drover_engine::weald::{Challenges, Weald};
@@ -287,7 +288,7 @@ impl Relay {
     /// sockets. Returns when all shards have exited, at the latest shortly after `deadline`.
     pub fn drain(mut self, deadline: Duration) {
         self.stop
-            .set_deadline(clock::mono_ms(Instant::now()) + deadline.as_millis() as u64);
+            .set_deadline(clock::mono(Instant::now()) + deadline.as_millis() as u64);
         self.end(|| ShardEvent::Drain);
     }
 
@@ -324,7 +325,7 @@ impl Relay {
 impl Drop for Relay {
     /// Without [`Relay::drain`], the shards exit at once.
     fn drop(&mut self) {
-        self.stop.set_deadline(0);
+        self.stop.set_deadline(MonoTime::ZERO);
         self.end(|| ShardEvent::CheckStop);
     }
 }

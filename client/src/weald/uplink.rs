@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use drover_media::Unconfirmed;
 use drover_media::limits::LANE_FRAMES_MAX;
+use drover_media::{MonoTime, Unconfirmed};
 use drover_wire::weald::frame::{Frame, Wake};
 
 /// A pause normally ends with one of the call's next frames. If none has come this long after it was due, the speaker
@@ -43,19 +43,19 @@ impl Uplink {
         })
     }
 
-    fn ms_of(&self, time: Instant) -> u64 {
-        time.saturating_duration_since(self.began).as_millis() as u64
+    fn mono_of(&self, time: Instant) -> MonoTime {
+        MonoTime::from_ms(time.saturating_duration_since(self.began).as_millis() as u64)
     }
 
     /// Drops a MEDIA frame or adds it to `waiting`. `last_read` is when a part of a message last came from the relay.
     pub(crate) fn offer(&mut self, frame: Bytes, last_read: Instant) -> Decision {
         let now = Instant::now();
-        let now_ms = self.ms_of(now);
-        self.unconfirmed.heard(self.ms_of(last_read));
-        self.unconfirmed.note_media(now_ms);
-        self.unconfirmed.advance(now_ms);
+        let mono = self.mono_of(now);
+        self.unconfirmed.heard(self.mono_of(last_read));
+        self.unconfirmed.note_media(mono);
+        self.unconfirmed.advance(mono);
 
-        let is_ping_due = self.unconfirmed.wants_ping(now_ms);
+        let is_ping_due = self.unconfirmed.wants_ping(mono);
         if is_ping_due {
             self.pinged(now);
         }
@@ -79,7 +79,7 @@ impl Uplink {
         if !self.unconfirmed.awaits_answer() {
             self.quiet_since = now;
         }
-        self.unconfirmed.pinged(0, self.ms_of(now));
+        self.unconfirmed.pinged(0, self.mono_of(now));
     }
 
     /// Since when the relay has owed the answer to a ping, and has been silent.
@@ -90,7 +90,7 @@ impl Uplink {
     /// When the waiting frames have to be sent even if no further frame is offered. `None` if none is waiting.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.waiting.front()?;
-        let due_ms = self.unconfirmed.pause_due_ms().unwrap_or(0);
+        let due_ms = self.unconfirmed.pause_due_at().map_or(0, MonoTime::as_ms);
         Some(self.began + Duration::from_millis(due_ms + NEXT_FRAME_MS))
     }
 
@@ -106,7 +106,7 @@ impl Uplink {
             self.quiet_since = now;
         }
         if is_answer {
-            self.unconfirmed.answer_oldest(self.ms_of(now));
+            self.unconfirmed.answer_oldest(self.mono_of(now));
         }
         is_answer
     }

@@ -1,29 +1,31 @@
 //! Rate limit windows: fixed, sliding, and aligned to clock minutes (docs/protocol/errors.md).
 
+use drover_common::time::{MonoTime, WallTime};
+use std::ops::Sub;
 use std::time::Duration;
 
 /// A rate limit that counts frames in fixed windows of 60 s. A window opens with the first frame that is counted, and a
-/// new one opens if the clock has moved back.
+/// new one opens if the clock has moved back. `Time` is a point on the clock that it goes by.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Window {
-    start_ms: u64,
+pub struct Window<Time = WallTime> {
+    began_at: Time,
     used: u32,
 }
 
-impl Window {
+impl<Time: Copy + Ord + Sub<Output = u64>> Window<Time> {
     const LENGTH_MS: u64 = 60_000;
 
     /// The frames charged in the window that is open at this time.
-    pub fn used(&self, wall_ms: u64) -> u32 {
-        let is_open = wall_ms >= self.start_ms && wall_ms - self.start_ms < Self::LENGTH_MS;
+    pub fn used(&self, now: Time) -> u32 {
+        let is_open = now >= self.began_at && now - self.began_at < Self::LENGTH_MS;
         if is_open { self.used } else { 0 }
     }
 
     /// Charges one frame if fewer than `limit` were charged in this window. A refusal charges nothing.
-    pub fn charge(&mut self, wall_ms: u64, limit: u32) -> bool {
-        if self.used(wall_ms) == 0 {
+    pub fn charge(&mut self, now: Time, limit: u32) -> bool {
+        if self.used(now) == 0 {
             *self = Self {
-                start_ms: wall_ms,
+                began_at: now,
                 used: 0,
             };
         }
@@ -39,7 +41,7 @@ impl Window {
 /// Limits a log line that clients can trigger to one per 60 s, and counts the suppressed ones.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogThrottle {
-    written_ms: Option<u64>,
+    written_at: Option<MonoTime>,
     suppressed: u64,
 }
 
@@ -47,15 +49,12 @@ impl LogThrottle {
     const PAUSE_MS: u64 = 60_000;
 
     /// If the line should be written now, returns how many were suppressed since the last one.
-    pub fn due(&mut self, mono_ms: u64) -> Option<u64> {
-        if self
-            .written_ms
-            .is_some_and(|at_ms| mono_ms < at_ms + Self::PAUSE_MS)
-        {
+    pub fn due(&mut self, mono: MonoTime) -> Option<u64> {
+        if self.written_at.is_some_and(|at| mono < at + Self::PAUSE_MS) {
             self.suppressed += 1;
             return None;
         }
-        self.written_ms = Some(mono_ms);
+        self.written_at = Some(mono);
         Some(std::mem::take(&mut self.suppressed))
     }
 }
@@ -64,31 +63,31 @@ impl LogThrottle {
 #[derive(Clone, Copy, Debug)]
 pub struct Sliding<const N: usize, const LENGTH_MS: u64> {
     /// Times of the latest charges, oldest first.
-    charged_ms: [Option<u64>; N],
+    charged_at: [Option<MonoTime>; N],
 }
 
 impl<const N: usize, const LENGTH_MS: u64> Default for Sliding<N, LENGTH_MS> {
     fn default() -> Self {
         Self {
-            charged_ms: [None; N],
+            charged_at: [None; N],
         }
     }
 }
 
 impl<const N: usize, const LENGTH_MS: u64> Sliding<N, LENGTH_MS> {
     /// Counts one event and returns `true` if the window has room for it. A refused event is not counted.
-    pub fn charge(&mut self, mono_ms: u64) -> bool {
-        if self.charged_ms[0].is_some_and(|at_ms| mono_ms < at_ms + LENGTH_MS) {
+    pub fn charge(&mut self, mono: MonoTime) -> bool {
+        if self.charged_at[0].is_some_and(|at| mono < at + LENGTH_MS) {
             return false;
         }
-        self.charged_ms.rotate_left(1);
-        self.charged_ms[N - 1] = Some(mono_ms);
+        self.charged_at.rotate_left(1);
+        self.charged_at[N - 1] = Some(mono);
         true
     }
 
     /// Whether all charges have left the window.
-    pub fn is_idle(&self, mono_ms: u64) -> bool {
-        self.charged_ms[N - 1].is_none_or(|at_ms| mono_ms >= at_ms + LENGTH_MS)
+    pub fn is_idle(&self, mono: MonoTime) -> bool {
+        self.charged_at[N - 1].is_none_or(|at| mono >= at + LENGTH_MS)
     }
 }
 
@@ -101,8 +100,8 @@ pub struct Minute {
 
 impl Minute {
     /// This minute's sum.
-    pub(crate) fn used(&self, wall_ms: u64) -> u64 {
-        if self.minute == wall_ms / 60_000 {
+    pub(crate) fn used(&self, wall: WallTime) -> u64 {
+        if self.minute == wall.as_ms() / 60_000 {
             self.used
         } else {
             0
@@ -110,13 +109,13 @@ impl Minute {
     }
 
     /// Whether this minute's sum would be at most `limit` after adding `amount`.
-    pub fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
-        self.used(wall_ms).saturating_add(amount) <= limit
+    pub fn fits(&self, wall: WallTime, amount: u64, limit: u64) -> bool {
+        self.used(wall).saturating_add(amount) <= limit
     }
 
     /// Adds `amount`.
-    pub fn add(&mut self, wall_ms: u64, amount: u64) {
-        let minute = wall_ms / 60_000;
+    pub fn add(&mut self, wall: WallTime, amount: u64) {
+        let minute = wall.as_ms() / 60_000;
         if self.minute != minute {
             *self = Self { minute, used: 0 };
         }
@@ -124,8 +123,8 @@ impl Minute {
     }
 
     /// Takes back what [`Minute::add`] added in the same minute.
-    pub fn refund(&mut self, wall_ms: u64, amount: u64) {
-        if self.minute == wall_ms / 60_000 {
+    pub fn refund(&mut self, wall: WallTime, amount: u64) {
+        if self.minute == wall.as_ms() / 60_000 {
             self.used = self.used.saturating_sub(amount);
         }
     }
@@ -143,8 +142,8 @@ impl TokenBucket {
     const NS_PER_MS: u128 = 1_000_000;
 
     /// Takes a token, or returns the milliseconds until there is one. The bucket holds `burst` tokens.
-    pub(crate) fn take(&mut self, mono_ms: u64, interval_ns: u64, burst: u64) -> Result<(), u64> {
-        let now_ns = u128::from(mono_ms) * Self::NS_PER_MS;
+    pub(crate) fn take(&mut self, mono: MonoTime, interval_ns: u64, burst: u64) -> Result<(), u64> {
+        let now_ns = u128::from(mono.as_ms()) * Self::NS_PER_MS;
         let interval_ns = u128::from(interval_ns);
         let filling_ns = u128::from(burst) * interval_ns;
 
@@ -177,8 +176,8 @@ impl TokenBucket {
     }
 
     /// The time at which the bucket is full again, on the monotonic clock, rounded up.
-    pub(crate) fn full_ms(&self) -> u64 {
-        Self::to_ms(self.full_ns)
+    pub(crate) fn full_by(&self) -> MonoTime {
+        MonoTime::from_ms(Self::to_ms(self.full_ns))
     }
 
     fn to_ms(ns: u128) -> u64 {
@@ -194,17 +193,17 @@ mod tests {
     #[test]
     fn fixed_window_opens_with_its_first_charge() {
         let mut window = Window::default();
-        assert!(window.charge(1_000, 2));
-        assert!(window.charge(60_999, 2));
-        assert!(!window.charge(60_999, 2));
+        assert!(window.charge(WallTime::from_ms(1_000), 2));
+        assert!(window.charge(WallTime::from_ms(60_999), 2));
+        assert!(!window.charge(WallTime::from_ms(60_999), 2));
         assert!(
-            window.charge(61_000, 2),
+            window.charge(WallTime::from_ms(61_000), 2),
             "a new window 60 s after the first charge"
         );
-        assert!(window.charge(61_001, 2));
-        assert!(!window.charge(61_002, 2));
+        assert!(window.charge(WallTime::from_ms(61_001), 2));
+        assert!(!window.charge(WallTime::from_ms(61_002), 2));
         assert!(
-            window.charge(60_000, 2),
+            window.charge(WallTime::from_ms(60_000), 2),
             "a clock that stepped back opens a new window"
         );
     }
@@ -212,25 +211,25 @@ mod tests {
     #[test]
     fn a_line_is_written_once_a_minute_with_the_count_of_the_others() {
         let mut line = LogThrottle::default();
-        assert_eq!(line.due(0), Some(0), "the first is never held back");
-        assert_eq!(line.due(0), None);
-        assert_eq!(line.due(59_999), None);
-        assert_eq!(line.due(60_000), Some(2));
-        assert_eq!(line.due(60_001), None);
-        assert_eq!(line.due(120_000), Some(1));
-        assert_eq!(line.due(999_000), Some(0));
+        assert_eq!(line.due(MonoTime::ZERO), Some(0), "the first is never held back");
+        assert_eq!(line.due(MonoTime::ZERO), None);
+        assert_eq!(line.due(MonoTime::from_ms(59_999)), None);
+        assert_eq!(line.due(MonoTime::from_ms(60_000)), Some(2));
+        assert_eq!(line.due(MonoTime::from_ms(60_001)), None);
+        assert_eq!(line.due(MonoTime::from_ms(120_000)), Some(1));
+        assert_eq!(line.due(MonoTime::from_ms(999_000)), Some(0));
     }
 
     #[test]
     fn sliding_window_forgets_each_charge_in_its_own_time() {
         let mut sliding = Sliding::<2, 100>::default();
-        assert!(sliding.is_idle(0));
-        assert!(sliding.charge(0) && sliding.charge(60));
-        assert!(!sliding.charge(99));
-        assert!(sliding.charge(100));
-        assert!(!sliding.charge(159));
-        assert!(sliding.charge(160));
-        assert!(!sliding.is_idle(259) && sliding.is_idle(260));
+        assert!(sliding.is_idle(MonoTime::ZERO));
+        assert!(sliding.charge(MonoTime::ZERO) && sliding.charge(MonoTime::from_ms(60)));
+        assert!(!sliding.charge(MonoTime::from_ms(99)));
+        assert!(sliding.charge(MonoTime::from_ms(100)));
+        assert!(!sliding.charge(MonoTime::from_ms(159)));
+        assert!(sliding.charge(MonoTime::from_ms(160)));
+        assert!(!sliding.is_idle(MonoTime::from_ms(259)) && sliding.is_idle(MonoTime::from_ms(260)));
     }
 
     #[test]
@@ -246,11 +245,11 @@ mod tests {
     #[test]
     fn minute_is_aligned_and_inclusive() {
         let mut minute = Minute::default();
-        minute.add(59_999, 10);
-        assert!(!minute.fits(59_999, 1, 10));
-        assert!(minute.fits(60_000, 10, 10));
-        minute.add(60_000, 4);
-        minute.refund(60_000, 4);
-        assert!(minute.fits(60_001, 10, 10));
+        minute.add(WallTime::from_ms(59_999), 10);
+        assert!(!minute.fits(WallTime::from_ms(59_999), 1, 10));
+        assert!(minute.fits(WallTime::from_ms(60_000), 10, 10));
+        minute.add(WallTime::from_ms(60_000), 4);
+        minute.refund(WallTime::from_ms(60_000), 4);
+        assert!(minute.fits(WallTime::from_ms(60_001), 10, 10));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Mail, Migration};
 use bytes::{Buf, Bytes};
+use drover_common::time::{MonoTime, WallTime};
 use drover_wire::ws;
 
 /// Identifies a connection on one shard. Assigned by the transport.
@@ -17,10 +18,10 @@ pub struct ConnId {
 /// The time at which an event is handled. Each clock is read once per turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic milliseconds since the process began, for timers.
-    pub mono_ms: u64,
-    /// The wall clock in Unix milliseconds, for budgets, receipt times and expiries.
-    pub wall_ms: u64,
+    /// The monotonic clock, for timers.
+    pub mono: MonoTime,
+    /// The wall clock, for budgets, receipt times and expiries.
+    pub wall: WallTime,
 }
 
 /// The remote end of a connection.
@@ -181,7 +182,7 @@ pub enum Event {
     },
     /// Mail from a shard or another thread.
     Posted(Mail),
-    /// Time has passed: [`crate::Shard::next_wake_ms`] is reached.
+    /// Time has passed: [`crate::Shard::next_wake`] is reached.
     Tick,
     /// There is time for one step of computing an expensive answer, such as that to a RECON
     /// ([`crate::Shard::is_answering`]).

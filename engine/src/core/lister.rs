@@ -6,6 +6,7 @@
 //! is listed once all have reported.
 
 use super::{Now, Placement};
+use drover_common::time::MonoTime;
 use drover_storage::Generation;
 use drover_storage::cluster::{Owner, Slot};
 
@@ -30,7 +31,7 @@ pub(crate) struct Lister<Name, Cursor> {
     generation: Option<Generation>,
     interval_ms: u64,
     /// When the next page is to be listed, on the monotonic clock.
-    due_ms: u64,
+    due_at: MonoTime,
     /// The position in the store's listing after which the next page starts. `None` starts a new sweep.
     after: Option<Cursor>,
     /// The number of unanswered requests within this node: 1 while the store lists a page of realm names, and then one
@@ -44,15 +45,15 @@ pub(crate) struct Lister<Name, Cursor> {
 }
 
 impl<Name, Cursor> Lister<Name, Cursor> {
-    /// The state of the shard with this index. On the embedded store, the first sweep starts at `first_ms`. In a
+    /// The state of the shard with this index. On the embedded store, the first sweep starts at `first_at`. In a
     /// cluster, `placed` schedules it instead.
-    pub(crate) fn new(shard: usize, first_ms: u64, interval_ms: u64) -> Self {
+    pub(crate) fn new(shard: usize, first_at: MonoTime, interval_ms: u64) -> Self {
         Self {
             is_lister: shard == LISTER,
             is_active: shard == LISTER,
             generation: None,
             interval_ms,
-            due_ms: first_ms,
+            due_at: first_at,
             after: None,
             local: 0,
             remote: Vec::new(),
@@ -72,7 +73,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.remote.clear();
             self.after = None;
-            self.due_ms = now.mono_ms + self.interval_ms.min(TAKEOVER_PAUSE_MS);
+            self.due_at = now.mono + self.interval_ms.min(TAKEOVER_PAUSE_MS);
         }
     }
 
@@ -83,24 +84,24 @@ impl<Name, Cursor> Lister<Name, Cursor> {
     }
 
     /// The time at which [`Self::next_page`] or [`Self::next_call`] has work, if any is scheduled.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
         if !self.is_active {
             return None;
         }
 
         if self.remote.is_empty() {
             let is_page_done = self.local + self.calls == 0;
-            is_page_done.then_some(self.due_ms)
+            is_page_done.then_some(self.due_at)
         } else {
-            (self.calls < CALLS_MAX).then_some(0)
+            (self.calls < CALLS_MAX).then_some(MonoTime::ZERO)
         }
     }
 
     /// If a page is to be listed now, returns the cursor after which it starts, which is `None` for the first page.
     /// [`Self::listed`] takes the result.
     pub(crate) fn next_page(&mut self, now: Now) -> Option<Option<Cursor>> {
-        let at_ms = self.next_ms()?;
-        if at_ms > now.mono_ms || !self.remote.is_empty() {
+        let at = self.next_due()?;
+        if at > now.mono || !self.remote.is_empty() {
             return None;
         }
 
@@ -146,6 +147,6 @@ impl<Name, Cursor> Lister<Name, Cursor> {
     /// Schedules the next page: at once within a sweep, and after the interval once the sweep has ended.
     fn schedule(&mut self, now: Now) {
         let pause_ms = if self.after.is_some() { 0 } else { self.interval_ms };
-        self.due_ms = now.mono_ms + pause_ms;
+        self.due_at = now.mono + pause_ms;
     }
 }

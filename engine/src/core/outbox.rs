@@ -9,6 +9,7 @@
 //! recipients share the same bytes, and one turn's PUSHes are one slice in one write.
 
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_media::{Drops, Lane, LaneLimit};
 use drover_wire::ws;
 use std::collections::VecDeque;
@@ -142,15 +143,13 @@ impl Outbox {
     }
 
     /// Queues one framed MEDIA message. Returns the frames that were dropped.
-    pub fn push_media(&mut self, mono_ms: u64, message: Bytes) -> Drops {
-        self.media.get_or_insert_default().push(mono_ms, message)
+    pub fn push_media(&mut self, mono: MonoTime, message: Bytes) -> Drops {
+        self.media.get_or_insert_default().push(mono, message)
     }
 
     /// Drops MEDIA that is too old to send. Call it before [`Outbox::pieces`].
-    pub fn expire_media(&mut self, mono_ms: u64) -> Drops {
-        self.media
-            .as_mut()
-            .map_or(Drops::NONE, |lane| lane.expire(mono_ms))
+    pub fn expire_media(&mut self, mono: MonoTime) -> Drops {
+        self.media.as_mut().map_or(Drops::NONE, |lane| lane.expire(mono))
     }
 
     /// Clears the way for the durable lane's messages until [`Self::share_path`] ([`Lane::give_way`]), if it has any. Returns the
@@ -435,7 +434,10 @@ mod tests {
                 outbox.force(run(3..4));
                 let mut got = written(&mut outbox, chunk, before);
                 let media = message(9, 50);
-                assert_eq!(outbox.push_media(0, media.clone().into()), Drops::NONE);
+                assert_eq!(
+                    outbox.push_media(MonoTime::ZERO, media.clone().into()),
+                    Drops::NONE
+                );
                 let whole = got.len().div_ceil(204);
                 got.extend(written(&mut outbox, chunk, 900));
                 let mut expected = durable[..whole].concat();
@@ -452,16 +454,22 @@ mod tests {
     fn media_takes_no_room_and_leaves_with_what_is_cleared() {
         let mut outbox = Outbox::default();
         for _ in 0..64 {
-            assert_eq!(outbox.push_media(0, message(9, 50).into()), Drops::NONE);
+            assert_eq!(
+                outbox.push_media(MonoTime::ZERO, message(9, 50).into()),
+                Drops::NONE
+            );
         }
-        assert_eq!(outbox.push_media(0, message(9, 50).into()).total(), 1);
+        assert_eq!(
+            outbox.push_media(MonoTime::ZERO, message(9, 50).into()).total(),
+            1
+        );
         assert_eq!(outbox.room(), Room::ALL);
         written(&mut outbox, 10, 1);
         outbox.clear(true);
         assert_eq!(written(&mut outbox, 100, 1).len(), 42, "the rest of the first");
         assert!(outbox.is_empty());
-        outbox.push_media(0, message(9, 50).into());
-        assert_eq!(outbox.expire_media(201).total(), 1);
+        outbox.push_media(MonoTime::ZERO, message(9, 50).into());
+        assert_eq!(outbox.expire_media(MonoTime::from_ms(201)).total(), 1);
         assert!(outbox.is_empty());
     }
 

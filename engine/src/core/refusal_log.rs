@@ -1,6 +1,7 @@
 //! The log line that tells the operator which limit refuses clients, and which setting raises it.
 
 use super::budget::LogThrottle;
+use drover_common::time::MonoTime;
 use std::sync::{Mutex, PoisonError};
 
 /// What the log line shows in place of a setting's name if the limit is fixed, so that no setting raises it.
@@ -14,21 +15,21 @@ pub struct RefusalLog(Mutex<Vec<([&'static str; 2], LogThrottle)>>);
 impl RefusalLog {
     /// Records one refusal.
     #[cold]
-    pub fn refused(&self, mono_ms: u64, limit: &'static str, setting: &'static str) {
-        if let Some(suppressed) = self.due(mono_ms, [limit, setting]) {
+    pub fn refused(&self, mono: MonoTime, limit: &'static str, setting: &'static str) {
+        if let Some(suppressed) = self.due(mono, [limit, setting]) {
             tracing::warn!(limit, setting, suppressed, "a limit refused a client");
         }
     }
 
     /// [`LogThrottle::due`] for the line about a limit and its setting, which `names` holds in that order.
-    fn due(&self, mono_ms: u64, names: [&'static str; 2]) -> Option<u64> {
+    fn due(&self, mono: MonoTime, names: [&'static str; 2]) -> Option<u64> {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, throttle)) = lines.iter_mut().find(|(known, _)| *known == names) {
-            return throttle.due(mono_ms);
+            return throttle.due(mono);
         }
 
         let mut throttle = LogThrottle::default();
-        let due = throttle.due(mono_ms);
+        let due = throttle.due(mono);
         lines.push((names, throttle));
         due
     }
@@ -42,7 +43,7 @@ mod tests {
     fn one_limit_does_not_hide_another() {
         let log = RefusalLog::default();
         let due = [(0, "a"), (1, "a"), (2, "b"), (60_000, "a"), (60_000, "b")]
-            .map(|(mono_ms, limit)| log.due(mono_ms, [limit, FIXED]));
+            .map(|(mono, limit)| log.due(MonoTime::from_ms(mono), [limit, FIXED]));
         assert_eq!(due, [Some(0), None, Some(0), Some(1), None]);
     }
 }

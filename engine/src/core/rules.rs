@@ -8,6 +8,7 @@ use crate::core::{
     Opening, Placement, Protocol, Ticket,
 };
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ pub trait Rules: Send {
     // ---------------------------------------------------------------------------
 
     /// The monotonic time at which [`Rules::tick`] is due.
-    fn next_wake_ms(&self) -> Option<u64> {
+    fn next_wake(&self) -> Option<MonoTime> {
         None
     }
 

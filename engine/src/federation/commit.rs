@@ -132,9 +132,9 @@ impl Hub {
     /// the hub, and a later tick loads it again.
     fn commit_failed(&mut self, now: Now, batch: Batch, error: StoreError) {
         self.metrics.commit_failures.add(1);
-        self.failed_ms = Some(now.mono_ms);
+        self.failed_at = Some(now.mono);
         self.backing_off = true;
-        if let Some(suppressed) = self.warnings.due(now.mono_ms) {
+        if let Some(suppressed) = self.warnings.due(now.mono) {
             tracing::error!(%error, suppressed, "the federation hub could not commit");
         }
 

@@ -48,7 +48,7 @@ impl Hub {
             ("hub_ping", Some(nonce)) => {
                 let pong = [
                     ("nonce", Value::String(nonce)),
-                    ("hub_time", format_time(now.wall_ms).into()),
+                    ("hub_time", format_time(now.wall.as_ms()).into()),
                 ];
                 self.originate(now, origin, Hint::Pong, Value::object(pong));
             }
@@ -85,19 +85,19 @@ impl Hub {
     /// through the journal like any event, so an edge hears of failed commits only once commits succeed again.
     pub(super) fn report_health(&mut self, now: Now, id: EdgeId) {
         let degraded = self
-            .failed_ms
-            .is_some_and(|failed_ms| now.mono_ms < failed_ms + HEALTH_MS);
+            .failed_at
+            .is_some_and(|failed_at| now.mono < failed_at + HEALTH_MS);
         let edge = &mut self.edges[id];
-        let due = edge.reported_degraded != degraded && now.mono_ms >= edge.health_due_ms;
+        let due = edge.reported_degraded != degraded && now.mono >= edge.health_due_at;
 
         if due && edge.conn.is_some() && self.metrics.ready.get() == 1 {
             edge.reported_degraded = degraded;
-            edge.health_due_ms = now.mono_ms + HEALTH_MS;
+            edge.health_due_at = now.mono + HEALTH_MS;
 
             let status = if degraded { "degraded" } else { "ok" };
             let health = [
                 ("status", status.into()),
-                ("hub_time", format_time(now.wall_ms).into()),
+                ("hub_time", format_time(now.wall.as_ms()).into()),
             ];
             self.originate(now, id, Hint::Health, Value::object(health));
         }
@@ -119,7 +119,7 @@ impl Hub {
             body,
             causal_refs: None,
         };
-        let envelope = draft.sign(&self.config.identity, event_id, now.wall_ms);
+        let envelope = draft.sign(&self.config.identity, event_id, now.wall.as_ms());
         self.enqueue(now, target, Source::Hub(hint), None, &envelope);
     }
 }

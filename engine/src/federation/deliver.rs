@@ -9,6 +9,7 @@ use super::submit::Refusal;
 use super::{Hub, Purpose};
 use crate::core::outbox::{Outbound, Room};
 use crate::core::{Cause, ConnId, Effects, Now, RefusedRequest, Request, outbox};
+use drover_common::time::WallTime;
 use drover_storage::{StoreError, log};
 use drover_wire::federation::{Code, Cursor, Frame, Uuid};
 use drover_wire::ws;
@@ -171,7 +172,7 @@ impl Hub {
                 Source::Edge(origin) => self.trust.active(&self.edges[origin].name).is_none(),
                 Source::Hub(_) => false,
             };
-            if revoked || self.has_expired(now, entry.at_ms) {
+            if revoked || self.has_expired(now, entry.at) {
                 self.drop_entry(id, index);
                 continue;
             }
@@ -316,7 +317,7 @@ impl Hub {
         } else if seq > edge.outbox.cursor_max() {
             // The edge has received entries that this store does not know, as after a rollback of the hub's disk.
             edge.outbox.renew(epoch, first_seq);
-            if self.warnings.due(now.mono_ms).is_some() {
+            if self.warnings.due(now.mono).is_some() {
                 tracing::warn!(edge = %edge.name, "an edge's cursor is ahead of its outbox; starting a new epoch");
             }
         } else if seq > numbering.acked {
@@ -329,8 +330,8 @@ impl Hub {
         self.save_numbering(id);
     }
 
-    fn has_expired(&self, now: Now, at_ms: u64) -> bool {
-        now.wall_ms.saturating_sub(at_ms) >= self.config.outbox_retention_ms
+    fn has_expired(&self, now: Now, at: WallTime) -> bool {
+        now.wall.ms_since(at) >= self.config.outbox_retention_ms
     }
 
     pub(super) fn expire(&mut self, now: Now, id: EdgeId) {
@@ -338,7 +339,7 @@ impl Hub {
             .outbox
             .entries
             .front()
-            .is_some_and(|entry| self.has_expired(now, entry.at_ms))
+            .is_some_and(|entry| self.has_expired(now, entry.at))
         {
             self.drop_entry(id, 0);
         }

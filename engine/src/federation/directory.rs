@@ -9,6 +9,7 @@ use super::edge::{Agent, Edge, EdgeId};
 use super::records::{Change, Hint, Route};
 use crate::core::Now;
 use crate::core::budget::TokenBucket;
+use drover_common::time::MonoTime;
 use drover_wire::federation::json::Value;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(super) struct Directory {
 
 impl Directory {
     fn may_send(&self, now: Now) -> bool {
-        self.bucket.full_ms() < now.mono_ms + SLICE_MS
+        self.bucket.full_by() < now.mono + SLICE_MS
     }
 }
 
@@ -159,15 +160,15 @@ impl Hub {
 
     /// The time at which the next copies of the agent directory may be sent to edges. `None` if no copy waits for the
     /// rate limit, or if the hub cannot commit now.
-    pub(super) fn next_slice_ms(&self) -> Option<u64> {
-        (self.directory.backlog && self.can_commit()).then_some(self.directory.bucket.full_ms())
+    pub(super) fn next_slice(&self) -> Option<MonoTime> {
+        (self.directory.backlog && self.can_commit()).then_some(self.directory.bucket.full_by())
     }
 
     /// Adds a copy of the directory to the open batch for each connected edge that needs one, as far as the rate limit
     /// allows.
     pub(super) fn publish_directory(&mut self, now: Now) {
         let directory = &self.directory;
-        if !directory.due || (directory.backlog && now.mono_ms < directory.bucket.full_ms()) {
+        if !directory.due || (directory.backlog && now.mono < directory.bucket.full_by()) {
             return;
         }
 
@@ -192,7 +193,7 @@ impl Hub {
 
     fn send_directory(&mut self, now: Now, id: EdgeId, body: &str) {
         let cost_ms = (body.len() + ENVELOPE_OVERHEAD_BYTES).div_ceil(BYTES_PER_MS) as u64;
-        let at = Duration::from_millis(now.mono_ms);
+        let at = Duration::from_millis(now.mono.as_ms());
         self.directory.bucket.spend(at, Duration::from_millis(cost_ms));
 
         self.edges[id].directory_state = DirectoryState::Revision(self.directory.revision);

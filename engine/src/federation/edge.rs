@@ -4,6 +4,7 @@ use super::directory::DirectoryState;
 use super::outbox::Outbox;
 use super::{EdgeMetrics, Metrics};
 use crate::core::ConnId;
+use drover_common::time::MonoTime;
 use drover_wire::federation::SeenSet;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
@@ -49,7 +50,7 @@ pub(super) struct Edge {
     /// Whether the last `hub_health` sent to the edge said `degraded`.
     pub(super) reported_degraded: bool,
     /// The earliest time for the next `hub_health`.
-    pub(super) health_due_ms: u64,
+    pub(super) health_due_at: MonoTime,
     pub(super) metrics: Arc<EdgeMetrics>,
 }
 

@@ -12,6 +12,7 @@ use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, app
 use crate::core::Commits;
 use crate::core::disk_budget::Reservation;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::Generation;
 use drover_storage::stream::{Append, Delete, Part};
 use std::collections::VecDeque;
@@ -25,7 +26,7 @@ const PAGE_ROWS_MAX: usize = 4 * FULL_PAGE_ROWS;
 /// An estimate of one encoded row's size. It only sets a buffer's initial capacity.
 const ROW_BYTES_ESTIMATE: usize = 96;
 /// A cutoff time that no page of the routing log is older than, for a compaction that is to prune none.
-const PRUNE_NOTHING_MS: u64 = 0;
+const PRUNE_NOTHING: WallTime = WallTime::ZERO;
 /// The most journal records, and the most pages of the routing log, that one batch deletes.
 const DELETES_MAX: usize = 4096;
 
@@ -81,7 +82,7 @@ pub(super) struct Journal {
     pub(super) tombstones: Vec<u64>,
     /// If set, the next batch compacts the journal, and prunes the pages of the routing log that are older than this
     /// time. The periodic sweep sets it.
-    pub(super) compact_before_ms: Option<u64>,
+    pub(super) compact_before: Option<WallTime>,
 }
 
 /// What the hub keeps in memory about a page of the routing log.
@@ -89,7 +90,7 @@ pub(super) struct PageSummary {
     /// The page's number in its stream, which is the position of its last row.
     number: u64,
     /// When its newest row was logged.
-    newest_ms: u64,
+    newest_at: WallTime,
 }
 
 /// Summarizes the page that holds `rows`. Returns `None` if there are no rows.
@@ -97,7 +98,7 @@ pub(super) fn page_summary(rows: &[Row]) -> Option<PageSummary> {
     let (last_position, _) = rows.last()?;
     Some(PageSummary {
         number: *last_position,
-        newest_ms: rows.iter().map(|(_, route)| route.logged_ms).max()?,
+        newest_at: WallTime::from_ms(rows.iter().map(|(_, route)| route.logged_ms).max()?),
     })
 }
 
@@ -147,17 +148,14 @@ impl Journal {
 
         // Only a compaction copies routes to the routing log, so one also starts once there are enough for a full page.
         let full_page = self.unlogged.len() >= FULL_PAGE_ROWS;
-        let prune_before_ms = self
-            .compact_before_ms
-            .take()
-            .or(full_page.then_some(PRUNE_NOTHING_MS));
-        if prune_before_ms.is_none() && self.is_idle() {
+        let prune_before = self.compact_before.take().or(full_page.then_some(PRUNE_NOTHING));
+        if prune_before.is_none() && self.is_idle() {
             return None;
         }
 
         let mut part = Part::new(records::realm(), generation);
         part.appends = mem::take(&mut self.commits.open.appends);
-        let compaction = prune_before_ms.map(|before_ms| self.compact(before_ms, &mut part));
+        let compaction = prune_before.map(|before| self.compact(before, &mut part));
         if part.is_empty() {
             return None;
         }
@@ -169,8 +167,8 @@ impl Journal {
     }
 
     /// Adds a compaction to `part`: it copies routes to a new page of the routing log, deletes obsolete records, and prunes
-    /// the pages older than `before_ms`. The journal's queues shrink only in [`Self::committed`].
-    fn compact(&mut self, before_ms: u64, part: &mut Part) -> Compaction {
+    /// the pages older than `before`. The journal's queues shrink only in [`Self::committed`].
+    fn compact(&mut self, before: WallTime, part: &mut Part) -> Compaction {
         let rows = &self.unlogged[..self.unlogged.len().min(PAGE_ROWS_MAX)];
         if let Some((position, _)) = rows.last() {
             part.appends.push(append(
@@ -202,7 +200,7 @@ impl Journal {
             .pages
             .iter()
             .take(DELETES_MAX)
-            .take_while(|page| page.newest_ms < before_ms)
+            .take_while(|page| page.newest_at < before)
             .count();
         if pages > 0 {
             part.deletes
@@ -237,7 +235,7 @@ impl Journal {
 
             // More garbage may be left. Setting any cutoff time makes the next batch compact too.
             if done.garbage == DELETES_MAX {
-                self.compact_before_ms.get_or_insert(PRUNE_NOTHING_MS);
+                self.compact_before.get_or_insert(PRUNE_NOTHING);
             }
         }
 

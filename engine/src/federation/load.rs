@@ -11,6 +11,7 @@ use super::records::{
 };
 use super::{Hub, Phase, Purpose};
 use crate::core::{Answer, Effects, Now, Request, invariant};
+use drover_common::time::WallTime;
 use drover_storage::StoreError;
 use std::mem;
 
@@ -80,7 +81,7 @@ impl Hub {
             }
             Err(error) => {
                 self.phase = Phase::Unloaded;
-                if let Some(suppressed) = self.warnings.due(now.mono_ms) {
+                if let Some(suppressed) = self.warnings.due(now.mono) {
                     tracing::error!(%error, suppressed, "the federation hub could not be loaded; retrying");
                 }
             }
@@ -201,7 +202,7 @@ impl Hub {
     /// Adds the id of a route's envelope to its origin's `seen` set, so that a repeat is recognised as a duplicate. An
     /// expired route is skipped.
     fn remember(&mut self, now: Now, route: &Route) {
-        if route.logged_ms > self.seen_since_ms(now) {
+        if route.logged_ms > self.seen_since(now).as_ms() {
             let origin = self.edges.intern(&route.origin_edge, &self.metrics);
             self.edges[origin].seen.insert(route.event_id, route.logged_ms);
         }
@@ -248,7 +249,7 @@ impl Hub {
                     seq,
                     position,
                     source,
-                    at_ms,
+                    at: WallTime::from_ms(at_ms),
                     bytes: envelope.len() as u64,
                     record: None,
                 });

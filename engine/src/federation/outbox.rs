@@ -4,6 +4,7 @@ use super::EdgeMetrics;
 use super::edge::EdgeId;
 use super::records::{Hint, Numbering};
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_wire::federation::Uuid;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) struct Entry {
     /// The number of the entry's record in the journal.
     pub(super) position: u64,
     pub(super) source: Source,
-    pub(super) at_ms: u64,
+    pub(super) at: WallTime,
     pub(super) bytes: u64,
     /// A cached copy of the entry's journal record, kept while the entry is about to be sent. Without it, the record is
     /// read from the store first.

@@ -4,6 +4,7 @@
 use super::commit::BatchFate;
 use super::{Hub, PROTOCOL, Phase, records};
 use crate::core::{Cause, ConnId, Destination, Effects, Migration, Now, codec};
+use drover_common::time::MonoTime;
 use drover_storage::cluster::{Owner, Slot};
 use drover_wire::federation::close;
 use minicbor::{Decode, Encode};
@@ -83,7 +84,7 @@ impl Hub {
         // so both are tried again now. The sweep starts the load, and is therefore made due at once.
         self.writable.extend(self.sessions.ids());
         if self.phase == Phase::Unloaded {
-            self.sweep_ms = 0;
+            self.sweep_at = MonoTime::ZERO;
         }
     }
 
@@ -108,8 +109,8 @@ impl Hub {
 
         self.clear();
         self.stopping = false;
-        self.failed_ms = None;
-        self.sweep_ms = 0;
+        self.failed_at = None;
+        self.sweep_at = MonoTime::ZERO;
         self.generation = match self.owner() {
             Owner::Here(generation) => Some(generation),
             _ => None,

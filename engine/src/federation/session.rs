@@ -5,6 +5,7 @@ use super::submit::Refusal;
 use super::{Hub, Phase};
 use crate::core::budget::Window;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
+use drover_common::time::MonoTime;
 use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, Uuid, close};
 
 /// How long a closing connection may wait for its outstanding replies.
@@ -57,9 +58,9 @@ pub(super) struct Session {
     /// connection.
     pub(super) refusals: Window,
     /// The hello, idle or close deadline, depending on the state.
-    deadline_ms: u64,
-    ping_ms: u64,
-    armed_ms: Option<u64>,
+    deadline: MonoTime,
+    ping_at: MonoTime,
+    armed_at: Option<MonoTime>,
 }
 
 impl Session {
@@ -76,12 +77,12 @@ impl Session {
 
 impl Hub {
     pub(super) fn open(&mut self, now: Now, conn: ConnId) {
-        let deadline_ms = now.mono_ms + self.config.hello_timeout_ms;
+        let deadline = now.mono + self.config.hello_timeout_ms;
         self.sessions.insert(
             conn,
             Session {
-                deadline_ms,
-                ping_ms: u64::MAX,
+                deadline,
+                ping_at: MonoTime::MAX,
                 ..Session::default()
             },
         );
@@ -121,7 +122,7 @@ impl Hub {
 
         match (session.state, Frame::parse(message)) {
             (State::Open(edge), Ok(frame)) => {
-                session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
+                session.deadline = now.mono + self.config.idle_timeout_ms;
                 self.dispatch(now, conn, edge, frame);
             }
             // Before the login, well-formed JSON that is not a valid hello counts as a failed handshake, below.
@@ -153,7 +154,7 @@ impl Hub {
                 if !poses_as_hub
                     && self
                         .trust
-                        .authenticates(&edge_id, now.wall_ms, &transcript, &signature)
+                        .authenticates(&edge_id, now.wall.as_ms(), &transcript, &signature)
                 {
                     fx.authenticated(conn);
                     self.welcome(now, conn, handshake, cursor);
@@ -179,7 +180,7 @@ impl Hub {
         match self.trust.active(edge_id) {
             _ if edge_id == self.config.identity.edge_id() => Cause::EdgeNotTrusted,
             None => Cause::EdgeNotTrusted,
-            Some(peer) if !peer.is_current(now.wall_ms) => Cause::EdgeKeyExpired,
+            Some(peer) if !peer.is_current(now.wall.as_ms()) => Cause::EdgeKeyExpired,
             Some(_) => Cause::BadLoginSignature,
         }
     }
@@ -222,8 +223,8 @@ impl Hub {
             return;
         };
         session.state = State::Open(id);
-        session.deadline_ms = now.mono_ms + self.config.idle_timeout_ms;
-        session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
+        session.deadline = now.mono + self.config.idle_timeout_ms;
+        session.ping_at = now.mono + self.config.ping_interval_ms;
 
         let edge = &mut self.edges[id];
         edge.conn = Some(conn);
@@ -267,22 +268,19 @@ impl Hub {
     /// Sets the connection's timer for its deadline or its next ping, whichever is earlier.
     fn arm_timer(&mut self, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
-            self.timers.arm(
-                &mut session.armed_ms,
-                session.deadline_ms.min(session.ping_ms),
-                conn,
-            );
+            self.timers
+                .arm(&mut session.armed_at, session.deadline.min(session.ping_at), conn);
         }
     }
 
     /// Closes a connection whose deadline has passed, or pings it. A timer that has been replaced is ignored.
-    pub(super) fn timer(&mut self, now: Now, conn: ConnId, at_ms: u64, fx: &mut dyn Effects) {
-        let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at_ms)) else {
+    pub(super) fn timer(&mut self, now: Now, conn: ConnId, at: MonoTime, fx: &mut dyn Effects) {
+        let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_at == Some(at)) else {
             return;
         };
-        session.armed_ms = None;
+        session.armed_at = None;
 
-        if now.mono_ms >= session.deadline_ms {
+        if now.mono >= session.deadline {
             let (code, cause) = match session.state {
                 // The hub has not been loaded from the store in time to send its challenge.
                 State::Waiting => (close::INTERNAL, Cause::StoreUnavailable),
@@ -294,12 +292,12 @@ impl Hub {
             return;
         }
 
-        if now.mono_ms >= session.ping_ms {
-            session.ping_ms = now.mono_ms + self.config.ping_interval_ms;
+        if now.mono >= session.ping_at {
+            session.ping_at = now.mono + self.config.ping_interval_ms;
             self.reply(
                 conn,
                 &Frame::Ping {
-                    n: now.mono_ms.into(),
+                    n: now.mono.as_ms().into(),
                 },
             );
         }
@@ -336,8 +334,8 @@ impl Hub {
         self.detach(conn);
         if let Some(session) = self.sessions.get_mut(conn).filter(|s| !s.is_closing()) {
             session.state = State::Closing(code, cause);
-            session.deadline_ms = now.mono_ms + CLOSE_TIMEOUT_MS;
-            session.ping_ms = u64::MAX;
+            session.deadline = now.mono + CLOSE_TIMEOUT_MS;
+            session.ping_at = MonoTime::MAX;
             self.writable.insert(conn);
             self.arm_timer(conn);
         }
@@ -347,7 +345,7 @@ impl Hub {
     /// submit the unanswered envelopes again.
     pub(super) fn close_soon(&mut self, now: Now, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
-            session.deadline_ms = session.deadline_ms.min(now.mono_ms + HANDOVER_TIMEOUT_MS);
+            session.deadline = session.deadline.min(now.mono + HANDOVER_TIMEOUT_MS);
             self.arm_timer(conn);
         }
     }

@@ -95,13 +95,13 @@ impl Hub {
         let interval_ns = 1_000_000_000 / self.config.submit_rate.max(1);
         let token = self.edges[origin]
             .bucket
-            .take(now.mono_ms, interval_ns, self.config.submit_burst);
+            .take(now.mono, interval_ns, self.config.submit_burst);
         let retry_after_ms = token.err();
         let verdict = if token.is_ok() {
             self.accept(now, origin, after, text)
         } else {
             self.refusals
-                .refused(now.mono_ms, "submit_rate", "DROVER_FEDERATION_SUBMIT_RATE");
+                .refused(now.mono, "submit_rate", "DROVER_FEDERATION_SUBMIT_RATE");
             // An edge with too many excess bytes is no longer read. Even a short submit costs CPU to refuse, hence the
             // minimum.
             self.edges[origin].excess_bytes += text.len().max(EXCESS_BYTES_MIN);
@@ -137,7 +137,7 @@ impl Hub {
 
                 if !refusal.code.is_retryable()
                     && let Some(session) = self.sessions.get_mut(conn)
-                    && !session.refusals.charge(now.wall_ms, REFUSALS_PER_MINUTE_MAX)
+                    && !session.refusals.charge(now.wall, REFUSALS_PER_MINUTE_MAX)
                 {
                     self.close(now, conn, close::FLOODING, Cause::TooManyRefusals);
                 }
@@ -159,11 +159,8 @@ impl Hub {
             return Err(Code::Unavailable.into());
         }
         if text.len() as u64 > self.config.limits.max_envelope_bytes {
-            self.refusals.refused(
-                now.mono_ms,
-                "envelope_bytes",
-                "DROVER_FEDERATION_MAX_ENVELOPE_BYTES",
-            );
+            self.refusals
+                .refused(now.mono, "envelope_bytes", "DROVER_FEDERATION_MAX_ENVELOPE_BYTES");
             return Err(Code::TooLarge.into());
         }
 
@@ -172,13 +169,13 @@ impl Hub {
         if *envelope.origin_edge != *edge.name {
             return Err(Code::OriginMismatch.into());
         }
-        let key = self.trust.origin_key(&edge.name, now.wall_ms)?;
+        let key = self.trust.origin_key(&edge.name, now.wall.as_ms())?;
         if self.config.verify_signatures {
             edge.metrics.verifications.add(1);
             envelope.verify(key)?;
         }
 
-        let seen = |id: Uuid| edge.seen.contains(&id.0, self.seen_since_ms(now));
+        let seen = |id: Uuid| edge.seen.contains(&id.0, self.seen_since(now).as_ms());
         if seen(envelope.event_id) {
             return Ok(Acceptance {
                 event_id: envelope.event_id,
@@ -198,7 +195,7 @@ impl Hub {
             && let Some(budget) = &self.disk_budget
             && !self.journal.commits.open.disk.add(budget, text.len())
         {
-            self.refusals.refused(now.mono_ms, "hub_disk_share", FIXED);
+            self.refusals.refused(now.mono, "hub_disk_share", FIXED);
             return Err(Refusal {
                 code: Code::OutboxFull,
                 cause: Cause::DiskShareTaken,
@@ -206,7 +203,7 @@ impl Hub {
         }
 
         let edge = &mut self.edges[origin];
-        edge.seen.insert(envelope.event_id.0, now.wall_ms);
+        edge.seen.insert(envelope.event_id.0, now.wall.as_ms());
         // The acknowledgement waits for this batch.
         edge.accepted_in = self.journal.commits.open_number();
         let route = Route {
@@ -214,7 +211,7 @@ impl Hub {
             origin_edge: envelope.origin_edge.to_string(),
             target_edge: envelope.target_edge.to_string(),
             created_at: envelope.created_at.to_string(),
-            logged_ms: now.wall_ms,
+            logged_ms: now.wall.as_ms(),
         };
         match target {
             Some(target) => self.enqueue(now, target, Source::Edge(origin), Some(route), text),
@@ -245,14 +242,14 @@ impl Hub {
         let outbox = &self.edges[id].outbox;
         if outbox.bytes + bytes > self.config.outbox_bytes_max {
             self.refusals
-                .refused(now.mono_ms, "outbox_bytes", "DROVER_FEDERATION_OUTBOX_MAX_BYTES");
+                .refused(now.mono, "outbox_bytes", "DROVER_FEDERATION_OUTBOX_MAX_BYTES");
             // An envelope that would not fit even into an empty outbox is refused for good.
             let may_fit = bytes <= self.config.outbox_bytes_max;
             return Err(if may_fit { Code::OutboxFull } else { Code::TooLarge });
         }
         if outbox.entries.len() as u64 >= self.config.outbox_count_max {
             self.refusals
-                .refused(now.mono_ms, "outbox_count", "DROVER_FEDERATION_OUTBOX_MAX_COUNT");
+                .refused(now.mono, "outbox_count", "DROVER_FEDERATION_OUTBOX_MAX_COUNT");
             return Err(Code::OutboxFull);
         }
         Ok(Some(id))
@@ -287,11 +284,11 @@ impl Hub {
 
         let edge = &mut self.edges[target];
         let seq = edge.outbox.numbering.last + 1;
-        let at_ms = now.wall_ms;
+        let at = now.wall;
         let change = Change::Enqueue {
             edge: &edge.name,
             seq,
-            at_ms,
+            at_ms: at.as_ms(),
             envelope,
             hint,
             replaces,
@@ -304,7 +301,7 @@ impl Hub {
             seq,
             position,
             source,
-            at_ms,
+            at,
             bytes: envelope.len() as u64,
             record,
         });

@@ -15,6 +15,7 @@ use crate::core::slot_counts::SlotCounts;
 use crate::core::{
     Batched, ConnId, Connections, Effects, Now, Placement, Request, Tickets, Timers, Track, Tracks,
 };
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::stream::Part;
 use drover_wire::id::PublicKey;
@@ -80,7 +81,7 @@ impl Common {
 pub(super) struct Batch {
     pub(super) parts: BTreeMap<NamespaceIdx, Part>,
     /// When the batch is to be submitted.
-    pub(super) due_ms: Option<u64>,
+    pub(super) due_at: Option<MonoTime>,
     /// The size of the messages accepted for the batch.
     pub(super) bytes: usize,
     pub(super) disk: Reservation,
@@ -92,7 +93,7 @@ pub(super) struct Batch {
 
 impl Batched for Batch {
     fn is_empty(&self) -> bool {
-        self.due_ms.is_none() && self.parts.is_empty()
+        self.due_at.is_none() && self.parts.is_empty()
     }
 }
 
@@ -142,16 +143,16 @@ impl Context<'_> {
     pub(super) fn horizon(&self, index: NamespaceIdx) -> Horizon {
         Horizon {
             durable: self.shard.done(index),
-            oldest_ms: (self.now.wall_ms + 1).saturating_sub(self.shard.config.queue_ttl_ms),
+            oldest_at: (self.now.wall + 1).saturating_sub(self.shard.config.queue_ttl_ms),
         }
     }
 
     pub(super) fn log_limit(&self, limit: &'static str, setting: &'static str) {
-        self.shard.refusals.refused(self.now.mono_ms, limit, setting);
+        self.shard.refusals.refused(self.now.mono, limit, setting);
     }
 
     pub(super) fn log_store_failure(&mut self) {
-        if let Some(suppressed) = self.shard.failure_log.due(self.now.mono_ms) {
+        if let Some(suppressed) = self.shard.failure_log.due(self.now.mono) {
             tracing::warn!(suppressed, "skald: the store failed a request");
         }
     }

@@ -11,6 +11,7 @@ use super::sweep;
 use super::usage::Queued;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Caller, Cause, CloseHow, ConnId, Request};
+use drover_common::time::WallTime;
 use drover_storage::Partition;
 use drover_storage::control::ControlBatch;
 use drover_wire::id::PublicKey;
@@ -153,7 +154,7 @@ impl Namespace {
     /// namespace. They are committed before every job, so that no job sees expired state.
     fn housekeeping(&self, cx: &Context) -> Vec<Change> {
         let config = &cx.shard.config;
-        let now_ms = cx.now.wall_ms;
+        let now = cx.now.wall;
 
         let emptied = self
             .purges
@@ -163,8 +164,9 @@ impl Namespace {
         // Without a header, the namespace does not exist.
         let Some(header) = self.header else { return changes };
 
-        let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now_ms));
-        let is_abandoned = idle_since_ms.is_some_and(|since_ms| since_ms + config.namespace_ttl_ms <= now_ms);
+        let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now.as_ms()));
+        let is_abandoned = idle_since_ms
+            .is_some_and(|since_ms| WallTime::from_ms(since_ms) + config.namespace_ttl_ms <= now);
         let new_header = if is_abandoned {
             None
         } else {
@@ -176,7 +178,8 @@ impl Namespace {
         changes.extend(self.set_header(new_header));
 
         let has_waited_too_long = |member: &Member| {
-            member.is(MemberKind::Pending) && member.record.seen_ms + config.pending_ttl_ms <= now_ms
+            member.is(MemberKind::Pending)
+                && WallTime::from_ms(member.record.seen_ms) + config.pending_ttl_ms <= now
         };
         for member in &self.members {
             if is_abandoned || has_waited_too_long(member) {
@@ -215,7 +218,7 @@ impl Namespace {
 
         // The namespace stays in memory for a while, because a client may retry even if its command is refused. The
         // jobs above come from no client.
-        self.cached_until_ms = cx.now.mono_ms + CACHE_MS;
+        self.cached_until = cx.now.mono + CACHE_MS;
         Ok(match command {
             Command::Login {
                 login: Login { key, role, .. },
@@ -252,7 +255,7 @@ impl Namespace {
                 let ttl = ttl.min(config.pairing_ttl_max_secs);
                 let window = PairingWindow {
                     token_hash: blake3::hash(token).into(),
-                    expires_ms: cx.now.wall_ms + u64::from(ttl) * 1000,
+                    expires_ms: (cx.now.wall + u64::from(ttl) * 1000).as_ms(),
                 };
                 (
                     self.set_window(Some(window)),
@@ -299,7 +302,7 @@ impl Namespace {
         }
         let pairing_window = None;
         let header = Header {
-            created_ms: cx.now.wall_ms,
+            created_ms: cx.now.wall.as_ms(),
             idle_since_ms: None,
             window: pairing_window,
         };
@@ -328,8 +331,8 @@ impl Namespace {
 
         let change = update(member, |record| {
             set_device(record, device);
-            if record.seen_ms + SEEN_PRECISION_MS <= cx.now.wall_ms {
-                record.seen_ms = cx.now.wall_ms;
+            if record.seen_ms + SEEN_PRECISION_MS <= cx.now.wall.as_ms() {
+                record.seen_ms = cx.now.wall.as_ms();
             }
         });
         Ok(change.into_iter().chain(self.set_header(Some(header))).collect())
@@ -354,12 +357,12 @@ impl Namespace {
 
         // `blake3::Hash` compares in constant time.
         let is_open = |window: PairingWindow| {
-            blake3::hash(token) == window.token_hash && cx.now.wall_ms < window.expires_ms
+            blake3::hash(token) == window.token_hash && cx.now.wall < WallTime::from_ms(window.expires_ms)
         };
         if !header.window.is_some_and(is_open) {
             let has_window = header
                 .window
-                .is_some_and(|window| cx.now.wall_ms < window.expires_ms);
+                .is_some_and(|window| cx.now.wall < WallTime::from_ms(window.expires_ms));
             let cause = if has_window {
                 Cause::PairingTokenWrong
             } else {
@@ -377,7 +380,7 @@ impl Namespace {
         let mut record = Membership {
             kind: MemberKind::Pending,
             queue: new_queue_key,
-            seen_ms: cx.now.wall_ms,
+            seen_ms: cx.now.wall.as_ms(),
             x25519,
             ..known.map(|member| member.record.clone()).unwrap_or_default()
         };

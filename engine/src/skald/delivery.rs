@@ -10,6 +10,7 @@ use super::records::QueueKey;
 use super::session::{End, Session, encoded};
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, ConnId, RefusedRequest, Request};
+use drover_common::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::log::Record;
 use drover_storage::stream::{Delete, Part};
@@ -101,7 +102,7 @@ impl Namespace {
             }
             open.bytes += message.encoded_len();
             // A batch with a message is due at once. Only a batch of deletions waits.
-            open.due_ms = Some(0);
+            open.due_at = Some(MonoTime::ZERO);
             // If the batch or the queue is full because commits lag behind the sender, the sender is paused until this
             // batch is durable, instead of having its next message refused.
             let is_batch_full = has_used_its_share || open.bytes >= BATCH_BYTES_MAX;
@@ -115,7 +116,7 @@ impl Namespace {
                 ..message
             },
             batch,
-            cx.now.wall_ms,
+            cx.now.wall,
         );
         if recipient.conn == Some(conn) {
             // The sender has addressed itself. The message must precede the reply to the sender's next frame, so it
@@ -168,7 +169,7 @@ impl Namespace {
             // sending, so it is needed even if a full outbox took none.
             member.writing = Some(WatchedWrite {
                 runs: member.queue.sent(),
-                since_ms: cx.now.mono_ms,
+                since: cx.now.mono,
             });
             cx.fx.watch_written(conn);
         }
@@ -201,12 +202,12 @@ impl Namespace {
         // A connected phone gets no push notification, so a ping checks that it reads its stored messages. If the
         // connection ends before the pong, a notification is sent after all. `receipt.sent` records the messages, and
         // returns `false` if an earlier ping is still unanswered.
-        let now_ms = cx.now.mono_ms;
+        let now = cx.now.mono;
         if let Some(unnotified_messages) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
             && cx
                 .connection(conn)
-                .is_some_and(|connection| connection.receipt.sent(unnotified_messages, now_ms))
+                .is_some_and(|connection| connection.receipt.sent(unnotified_messages, now))
         {
             cx.fx.ping(conn);
         }
@@ -304,8 +305,8 @@ impl Namespace {
         self.part(cx).deletes.push(Delete::Range(stream(queue), 0..=seq));
         cx.shard
             .open_batch(self.index)
-            .due_ms
-            .get_or_insert(cx.now.mono_ms + TRIM_DELAY_MS);
+            .due_at
+            .get_or_insert(cx.now.mono + TRIM_DELAY_MS);
     }
 
     /// The namespace's part of the open batch, which is added if there is none yet.

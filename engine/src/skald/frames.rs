@@ -48,7 +48,7 @@ impl Namespace {
 
         let fatal = |code, cause| Refusal::Close(End::Error(code, cause));
         let malformed = |code| Refusal::Reply(code, Cause::FrameMalformed);
-        let log = |limit, setting| cx.shard.refusals.refused(cx.now.mono_ms, limit, setting);
+        let log = |limit, setting| cx.shard.refusals.refused(cx.now.mono, limit, setting);
         let check_size = |live| {
             let (limit, setting) = if live {
                 (config.live_frame_bytes_max, "DROVER_SKALD_MAX_LIVE_FRAME_BYTES")
@@ -62,7 +62,7 @@ impl Namespace {
             Ok(())
         };
         let mut charge = || {
-            if let Err(end) = connection.charge(cx.now.mono_ms, config.messages_per_minute) {
+            if let Err(end) = connection.charge(cx.now.mono, config.messages_per_minute) {
                 log("messages", "DROVER_SKALD_CONN_MSG_PER_MIN");
                 return Err(Refusal::Close(end));
             }

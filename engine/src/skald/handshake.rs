@@ -31,10 +31,10 @@ pub(super) fn challenge(conn: ConnId, target: &str, cx: &mut Context) {
     cx.fx.message_limit(conn, config.frame_bytes_max);
     cx.fx.send(conn, outbound([challenge]));
 
-    let deadline_ms = cx.now.mono_ms + config.challenge_timeout_ms;
+    let deadline = cx.now.mono + config.challenge_timeout_ms;
     cx.shard.sessions.insert(
         conn,
-        Session::new(Stage::Challenged { nonce, may_create }, is_pipe, deadline_ms),
+        Session::new(Stage::Challenged { nonce, may_create }, is_pipe, deadline),
     );
     cx.arm(conn);
 }

@@ -3,6 +3,7 @@
 use super::queue::Queue;
 use super::records::{Change, Header, MemberKind, Membership, PairingWindow, realm_of};
 use crate::core::import::{Sink, control, record};
+use drover_common::time::WallTime;
 use drover_storage::Partition;
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::skald::{Device, NamespaceId, Sealed};
@@ -98,7 +99,7 @@ impl Namespace {
     ) {
         let mut queue = Queue::default();
         queue.head = before;
-        queue.push(message, 0, accepted_ms);
+        queue.push(message, 0, WallTime::from_ms(accepted_ms));
         queue.seal(self.queue(to), |append| record(sink, &append));
     }
 }

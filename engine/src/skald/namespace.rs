@@ -8,6 +8,7 @@ use super::records::{Header, MemberKind, Membership, QueueKey};
 use super::session::{End, MemberConnection, Stage, encoded, outbound};
 use super::usage::Queued;
 use crate::core::{Cause, CloseHow, ConnId, Placement};
+use drover_common::time::MonoTime;
 use drover_storage::cluster::{self, Owner};
 use drover_storage::{Generation, RealmId};
 use drover_wire::id::PublicKey;
@@ -57,8 +58,8 @@ pub(super) struct Namespace {
     pub(super) stopped: bool,
     /// Whether the namespace is counted in the shard's `busy`, the count of namespaces that have a connection.
     pub(super) busy: bool,
-    pub(super) cached_until_ms: u64,
-    pub(super) armed_ms: Option<u64>,
+    pub(super) cached_until: MonoTime,
+    pub(super) armed_at: Option<MonoTime>,
 }
 
 /// A queue that is being emptied, because its member was removed or has paired again.
@@ -74,7 +75,7 @@ pub(super) struct WatchedWrite {
     /// How many runs (groups of messages) at the front of the member's queue the `written` event will confirm.
     pub(super) runs: usize,
     /// When the wait began.
-    pub(super) since_ms: u64,
+    pub(super) since: MonoTime,
 }
 
 pub(super) struct Member {
@@ -160,8 +161,8 @@ impl Namespace {
             failed: false,
             stopped: false,
             busy: false,
-            cached_until_ms: 0,
-            armed_ms: None,
+            cached_until: MonoTime::ZERO,
+            armed_at: None,
         }
     }
 
@@ -234,8 +235,8 @@ impl Namespace {
             is_agent,
             // Only an agent authorizes, by sending the list of its devices.
             has_authorized: false,
-            ping_ms: cx.now.mono_ms + config.ping_interval_ms,
-            window_start_ms: cx.now.mono_ms,
+            ping_at: cx.now.mono + config.ping_interval_ms,
+            window_start: cx.now.mono,
             window_frames: 0,
             batch: 0,
             throttled: false,
@@ -296,7 +297,7 @@ impl Namespace {
         let just_sent = member.is_some_and(|member| member.queue.sent() > 0 && member.writing.is_none());
         match (end, cx.shard.sessions.get_mut(conn)) {
             (End::Error(..), Some(session)) if just_sent => {
-                session.deadline_ms = session.deadline_ms.min(cx.now.mono_ms + LAST_WRITE_MS);
+                session.deadline = session.deadline.min(cx.now.mono + LAST_WRITE_MS);
                 cx.arm(conn);
             }
             _ => self.close(conn, end, cx),
@@ -420,7 +421,7 @@ impl Namespace {
         }
     }
 
-    /// Whether the namespace can leave memory now. If only `cached_until_ms` or an unfinished batch keeps it, a timer
+    /// Whether the namespace can leave memory now. If only `cached_until` or an unfinished batch keeps it, a timer
     /// is set to check again.
     pub(super) fn can_unload(&mut self, cx: &mut Context) -> bool {
         let in_use = self.has_connections()
@@ -432,18 +433,18 @@ impl Namespace {
         }
 
         let is_written = self.batch <= cx.shard.done(self.index);
-        if is_written && (self.failed || self.header.is_none() || self.cached_until_ms <= cx.now.mono_ms) {
+        if is_written && (self.failed || self.header.is_none() || self.cached_until <= cx.now.mono) {
             return true;
         }
 
-        let at_ms = if is_written {
-            self.cached_until_ms
+        let at = if is_written {
+            self.cached_until
         } else {
-            cx.now.mono_ms + RECHECK_MS
+            cx.now.mono + RECHECK_MS
         };
         cx.shard
             .timers
-            .arm(&mut self.armed_ms, at_ms, Timer::Unload(self.index));
+            .arm(&mut self.armed_at, at, Timer::Unload(self.index));
         false
     }
 }

@@ -10,6 +10,7 @@ use super::{PROTOCOL, Posted};
 use crate::core::budget::TokenBucket;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{Cause, CloseHow, ConnId, Inbound, Mail};
+use drover_common::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::Code;
 use drover_wire::skald::pipe::Hello;
@@ -35,8 +36,8 @@ pub(super) struct PipeEnd {
 
 impl PipeEnd {
     /// When the rate limit lets the held message go.
-    pub(super) fn release_ms(&self) -> u64 {
-        (self.bucket.full_at().as_millis() as u64).saturating_sub(BURST_MS)
+    pub(super) fn release_at(&self) -> MonoTime {
+        MonoTime::from_ms((self.bucket.full_at().as_millis() as u64).saturating_sub(BURST_MS))
     }
 }
 
@@ -164,13 +165,13 @@ impl Context<'_> {
         let peer = self.pipe_end(conn)?.peer?;
         // The idle time starts only when the rate limit has released both ends, so that a throttled pipe is not closed
         // as idle.
-        let busy_until_ms = self
+        let busy_until = self
             .pipe_end(conn)?
-            .release_ms()
-            .max(self.pipe_end(peer)?.release_ms());
+            .release_at()
+            .max(self.pipe_end(peer)?.release_at());
         for end in [peer, conn] {
-            self.shard.sessions.get_mut(end)?.deadline_ms =
-                busy_until_ms.max(self.now.mono_ms) + self.shard.config.pipe_idle_timeout_ms;
+            self.shard.sessions.get_mut(end)?.deadline =
+                busy_until.max(self.now.mono) + self.shard.config.pipe_idle_timeout_ms;
             self.arm(end);
         }
         Some(())
@@ -180,7 +181,7 @@ impl Context<'_> {
     pub(super) fn pipe_message(&mut self, conn: ConnId, message: Inbound) {
         let len = message.payload().len();
         let rate = self.shard.config.pipe_bytes_per_sec;
-        let now = Duration::from_millis(self.now.mono_ms);
+        let now = Duration::from_millis(self.now.mono.as_ms());
         self.shard.metrics.pipe_bytes.add(len as u64);
 
         let Some(end) = self.pipe_end(conn) else { return };
@@ -203,8 +204,8 @@ impl Context<'_> {
 
     /// Forwards the message held for `conn`, if it can go now.
     pub(super) fn forward(&mut self, conn: ConnId) -> Option<()> {
-        let now_ms = self.now.mono_ms;
-        let end = self.pipe_end(conn).filter(|end| end.release_ms() <= now_ms)?;
+        let now = self.now.mono;
+        let end = self.pipe_end(conn).filter(|end| end.release_at() <= now)?;
         let peer = end.peer?;
         let message = end.held.clone()?;
 

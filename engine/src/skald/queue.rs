@@ -11,6 +11,7 @@ use super::records::QueueKey;
 use super::usage::Queued;
 use crate::core::outbox::{self, Outbound};
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Append, Kind, Stream};
 use drover_wire::id::Hash;
@@ -52,7 +53,7 @@ struct MessageRun {
     seq: Option<u64>,
     /// The number of the commit batch that makes the run durable; `NO_BATCH` if it needs none.
     batch: u64,
-    accepted_ms: u64,
+    accepted_at: WallTime,
     messages: usize,
     bytes: usize,
     body: Body,
@@ -75,13 +76,13 @@ impl MessageRun {
 pub(super) struct Horizon {
     /// The number of the last durable commit batch.
     pub(super) durable: u64,
-    /// Stored messages that were accepted before this Unix time, in milliseconds, have expired.
-    pub(super) oldest_ms: u64,
+    /// Stored messages that were accepted before this time have expired.
+    pub(super) oldest_at: WallTime,
 }
 
 impl Horizon {
     fn has_expired(self, run: &MessageRun) -> bool {
-        run.seq.is_some() && run.accepted_ms < self.oldest_ms
+        run.seq.is_some() && run.accepted_at < self.oldest_at
     }
 }
 
@@ -125,7 +126,7 @@ impl Queue {
     /// Adds a stored run (group of messages) from its index entry. Its messages are read only when they are to be sent.
     pub(super) fn restore(&mut self, entry: &IndexEntry) {
         let mut id = &entry.id.0[..];
-        let accepted_ms = bytes::Buf::get_u64(&mut id);
+        let accepted_at = WallTime::from_ms(bytes::Buf::get_u64(&mut id));
         let messages = bytes::Buf::get_u32(&mut id) as usize;
 
         self.stored.messages += messages;
@@ -133,7 +134,7 @@ impl Queue {
         self.runs.push_back(MessageRun {
             seq: Some(entry.seq),
             batch: NO_BATCH,
-            accepted_ms,
+            accepted_at,
             messages,
             bytes: entry.bytes as usize,
             body: Body::InStore,
@@ -177,7 +178,7 @@ impl Queue {
 
     /// Adds a message to the queue. `batch` is the number of the commit that will store it. A live message is never
     /// stored, and waits for no commit.
-    pub(super) fn push(&mut self, message: &Sealed<'_>, batch: u64, wall_ms: u64) {
+    pub(super) fn push(&mut self, message: &Sealed<'_>, batch: u64, wall: WallTime) {
         let frame_bytes = message.encoded_len();
         let bytes = ws::head_len(frame_bytes) + frame_bytes;
 
@@ -195,7 +196,7 @@ impl Queue {
             self.runs.push_back(MessageRun {
                 seq: (!message.live).then_some(self.head),
                 batch: if message.live { NO_BATCH } else { batch },
-                accepted_ms: wall_ms,
+                accepted_at: wall,
                 messages: 0,
                 bytes: 0,
                 body: Body::Open(Vec::with_capacity(bytes)),
@@ -236,7 +237,7 @@ impl Queue {
             let bytes = Bytes::from(std::mem::take(buffer));
             if let Some(seq) = run.seq {
                 let mut id = Hash([0; 32]);
-                id.0[..8].copy_from_slice(&run.accepted_ms.to_be_bytes());
+                id.0[..8].copy_from_slice(&run.accepted_at.as_ms().to_be_bytes());
                 id.0[8..12].copy_from_slice(&(run.messages as u32).to_be_bytes());
                 append(Append {
                     stream: stream(key),

@@ -5,6 +5,7 @@
 //! notification is sent for the newest of these messages.
 
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 
 /// If a phone closes its connection in an orderly way within this time after a ping, the messages before that ping
 /// count as read, even without a pong.
@@ -19,7 +20,7 @@ struct Unconfirmed {
     /// The newest run (buffer of WebSocket messages) that the phone has not confirmed.
     run: Bytes,
     /// When the unanswered ping was sent.
-    pinged_ms: u64,
+    pinged_at: MonoTime,
     /// Whether the messages in `run` were sent after the unanswered ping. The pong to that ping does not confirm them.
     needs_another_ping: bool,
 }
@@ -27,7 +28,7 @@ struct Unconfirmed {
 impl Receipt {
     /// Notes that the messages in `run` were sent to the phone. Returns whether a ping has to follow them now, which is
     /// so unless an earlier ping is still unanswered.
-    pub(super) fn sent(&mut self, run: Bytes, now_ms: u64) -> bool {
+    pub(super) fn sent(&mut self, run: Bytes, now: MonoTime) -> bool {
         if let Some(unconfirmed) = &mut self.0 {
             unconfirmed.run = run;
             unconfirmed.needs_another_ping = true;
@@ -35,7 +36,7 @@ impl Receipt {
         }
         self.0 = Some(Box::new(Unconfirmed {
             run,
-            pinged_ms: now_ms,
+            pinged_at: now,
             needs_another_ping: false,
         }));
         true
@@ -43,9 +44,9 @@ impl Receipt {
 
     /// Handles a pong, which confirms the messages sent before its ping. Returns whether another ping is needed, for
     /// messages that were sent after it.
-    pub(super) fn confirm(&mut self, now_ms: u64) -> bool {
+    pub(super) fn confirm(&mut self, now: MonoTime) -> bool {
         match self.0.take() {
-            Some(unconfirmed) if unconfirmed.needs_another_ping => self.sent(unconfirmed.run, now_ms),
+            Some(unconfirmed) if unconfirmed.needs_another_ping => self.sent(unconfirmed.run, now),
             _ => false,
         }
     }
@@ -54,9 +55,9 @@ impl Receipt {
     /// because the protocol sends no push notification for a message that was delivered over the connection. The close
     /// does not count if the pong is overdue: the app may have been killed, and a proxy may have closed the connection
     /// for it.
-    pub(super) fn left(&mut self, now_ms: u64) {
+    pub(super) fn left(&mut self, now: MonoTime) {
         self.0
-            .take_if(|unconfirmed| now_ms < unconfirmed.pinged_ms + ORDERLY_CLOSE_MS);
+            .take_if(|unconfirmed| now < unconfirmed.pinged_at + ORDERLY_CLOSE_MS);
     }
 
     /// Removes and returns the newest run (buffer of messages) that the phone has not confirmed reading.

@@ -13,6 +13,7 @@ use crate::core::{
     Answer, Caller, Cause, CloseHow, ConnId, Destination, Flow, Inbound, Mail, Migration, Realms, Request,
     Track, codec, shard_of,
 };
+use drover_common::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::cluster::Owner;
 use drover_storage::control::Outcome;
@@ -207,7 +208,7 @@ impl Router<'_> {
         match &session.stage {
             Stage::Member(connection) => {
                 let index = connection.index;
-                session.deadline_ms = self.cx.now.mono_ms + self.cx.shard.config.idle_timeout_ms;
+                session.deadline = self.cx.now.mono + self.cx.shard.config.idle_timeout_ms;
                 let accepted = self.with(index, |namespace, cx| {
                     namespace.receive(conn, message.payload(), cx)
                 });
@@ -240,11 +241,11 @@ impl Router<'_> {
         let cx = &mut self.cx;
         let realm = realm_of(&admission.namespace);
         // The old session's timer is still pending, so the new session takes it over.
-        let armed_ms = cx
+        let armed_at = cx
             .shard
             .sessions
             .remove(conn)
-            .and_then(|session| session.armed_ms);
+            .and_then(|session| session.armed_at);
 
         // A connection is forwarded only once, so it cannot circle between nodes that disagree about the owner. A node
         // whose cluster heartbeat is overdue admits nobody, so `submit` refuses the connection where it is.
@@ -256,13 +257,13 @@ impl Router<'_> {
         }
 
         let is_pipe = matches!(admission.command, Command::OpenPipe(_));
-        let session = Session::new(Stage::Admitting, is_pipe, cx.now.mono_ms + ADMISSION_TIMEOUT_MS);
+        let session = Session::new(Stage::Admitting, is_pipe, cx.now.mono + ADMISSION_TIMEOUT_MS);
         cx.shard.sessions.insert(
             conn,
             Session {
                 // A connection that has moved arrives paused. An accepted one is paused when `message` returns.
                 paused: arrival != Arrival::Accepted,
-                armed_ms,
+                armed_at,
                 ..session
             },
         );
@@ -408,15 +409,15 @@ impl Router<'_> {
     }
 
     pub(super) fn tick(&mut self) {
-        while let Some((at_ms, timer)) = self.cx.shard.timers.pop_due(self.cx.now.mono_ms) {
-            let disarm = |armed_ms: &mut Option<u64>| armed_ms.take_if(|armed_ms| *armed_ms == at_ms);
+        while let Some((at, timer)) = self.cx.shard.timers.pop_due(self.cx.now.mono) {
+            let disarm = |armed_at: &mut Option<MonoTime>| armed_at.take_if(|armed_at| *armed_at == at);
             match timer {
                 Timer::Unload(index) => {
-                    self.with(index, |namespace, _| disarm(&mut namespace.armed_ms));
+                    self.with(index, |namespace, _| disarm(&mut namespace.armed_at));
                 }
                 Timer::Session(conn) => {
                     if let Some(session) = self.cx.shard.sessions.get_mut(conn)
-                        && disarm(&mut session.armed_ms).is_some()
+                        && disarm(&mut session.armed_at).is_some()
                     {
                         match self.keep_alive(conn) {
                             Some(end) => self.close(conn, end),
@@ -438,10 +439,10 @@ impl Router<'_> {
         self.close_if_holding_while_lapsed(conn);
         self.cx.forward(conn);
 
-        let now_ms = self.cx.now.mono_ms;
+        let now = self.cx.now.mono;
         let config = &self.cx.shard.config;
         let session = self.cx.shard.sessions.get_mut(conn)?;
-        if session.deadline_ms <= now_ms {
+        if session.deadline <= now {
             return Some(match &session.stage {
                 Stage::Challenged { .. } => End::Error(Code::ChallengeTimeout, Cause::LoginTooSlow),
                 Stage::Admitting => End::Error(Code::Internal, Cause::StoreUnavailable),
@@ -452,8 +453,8 @@ impl Router<'_> {
 
         let connection = session
             .connection()
-            .filter(|connection| connection.ping_ms <= now_ms)?;
-        connection.ping_ms = now_ms + config.ping_interval_ms;
+            .filter(|connection| connection.ping_at <= now)?;
+        connection.ping_at = now + config.ping_interval_ms;
         self.cx.fx.ping(conn);
 
         // Each ping is also the occasion to check that the member still reads.
@@ -462,7 +463,7 @@ impl Router<'_> {
             .get(connection.index)?
             .member(&connection.key)?
             .writing?;
-        (write.since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
+        (write.since + config.idle_timeout_ms <= now).then_some(End::SlowReader)
     }
 
     /// Flushes the queues that changed, then submits the open batches that are due.
@@ -470,8 +471,8 @@ impl Router<'_> {
         let dirty = std::mem::take(&mut self.cx.shard.dirty);
         self.with_members(dirty, Namespace::flush);
 
-        let now_ms = self.cx.now.mono_ms;
-        let is_due = |batch: &Batch| batch.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let now = self.cx.now.mono;
+        let is_due = |batch: &Batch| batch.due_at.is_some_and(|due_at| due_at <= now);
         for track in self.cx.shard.commits.due(is_due) {
             let Some(batch) = self.cx.shard.commits.submit(track) else {
                 continue;

@@ -5,6 +5,7 @@ use super::pipe::PipeEnd;
 use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Replies, Track};
+use drover_common::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
 use drover_wire::ws;
@@ -29,8 +30,8 @@ pub(super) struct Session {
     pub(super) stage: Stage,
     pub(super) is_pipe: bool,
     /// The connection is closed at this time.
-    pub(super) deadline_ms: u64,
-    pub(super) armed_ms: Option<u64>,
+    pub(super) deadline: MonoTime,
+    pub(super) armed_at: Option<MonoTime>,
     /// Whether the transport has been told to stop reading.
     pub(super) paused: bool,
 }
@@ -53,9 +54,9 @@ pub(super) struct MemberConnection {
     pub(super) is_agent: bool,
     /// Whether the connection has sent a valid `Authorize`.
     pub(super) has_authorized: bool,
-    pub(super) ping_ms: u64,
+    pub(super) ping_at: MonoTime,
     /// The start of the rate limit's window.
-    pub(super) window_start_ms: u64,
+    pub(super) window_start: MonoTime,
     /// The frames counted in the rate limit's window.
     pub(super) window_frames: u64,
     /// The number of the commit batch that holds the last stored message from this member. Replies wait for that batch,
@@ -73,9 +74,9 @@ pub(super) struct MemberConnection {
 
 impl MemberConnection {
     /// Counts a frame against the rate limit, whose first window opens at the login.
-    pub(super) fn charge(&mut self, mono_ms: u64, limit: u64) -> Result<(), End> {
-        if mono_ms >= self.window_start_ms + RATE_WINDOW_MS {
-            self.window_start_ms = mono_ms;
+    pub(super) fn charge(&mut self, mono: MonoTime, limit: u64) -> Result<(), End> {
+        if mono >= self.window_start + RATE_WINDOW_MS {
+            self.window_start = mono;
             self.window_frames = 0;
         }
 
@@ -117,12 +118,12 @@ impl End {
 }
 
 impl Session {
-    pub(super) fn new(stage: Stage, is_pipe: bool, deadline_ms: u64) -> Self {
+    pub(super) fn new(stage: Stage, is_pipe: bool, deadline: MonoTime) -> Self {
         Self {
             stage,
             is_pipe,
-            deadline_ms,
-            armed_ms: None,
+            deadline,
+            armed_at: None,
             paused: false,
         }
     }
@@ -186,7 +187,7 @@ impl Context<'_> {
     pub(super) fn admit(&mut self, conn: ConnId, stage: Stage, timeout_ms: u64, message_bytes_max: usize) {
         if let Some(session) = self.shard.sessions.get_mut(conn) {
             session.stage = stage;
-            session.deadline_ms = self.now.mono_ms + timeout_ms;
+            session.deadline = self.now.mono + timeout_ms;
         }
         self.fx.authenticated(conn);
         self.fx.message_limit(conn, message_bytes_max);
@@ -199,14 +200,14 @@ impl Context<'_> {
         let Some(session) = self.shard.sessions.get_mut(conn) else {
             return;
         };
-        let next_ms = match &session.stage {
-            Stage::Member(connection) => connection.ping_ms,
-            Stage::Pipe(end) if end.release_ms() > self.now.mono_ms => end.release_ms(),
-            _ => u64::MAX,
+        let next_due = match &session.stage {
+            Stage::Member(connection) => connection.ping_at,
+            Stage::Pipe(end) if end.release_at() > self.now.mono => end.release_at(),
+            _ => MonoTime::MAX,
         };
         self.shard.timers.arm(
-            &mut session.armed_ms,
-            next_ms.min(session.deadline_ms),
+            &mut session.armed_at,
+            next_due.min(session.deadline),
             Timer::Session(conn),
         );
     }

@@ -8,6 +8,7 @@ use super::remote::{self, Call};
 use super::{PROTOCOL, Posted};
 use crate::core::lister::{LISTER, Lister};
 use crate::core::{Caller, Destination, Mail, Request, codec, shard_of};
+use drover_common::time::MonoTime;
 use drover_storage::cluster::Owner;
 use drover_storage::{Partition, StoreError};
 use drover_wire::skald::NamespaceId;
@@ -27,16 +28,16 @@ impl Sweep {
     /// Creates a shard's sweep state. On the embedded store, the first sweep runs as soon as the relay starts.
     pub(super) fn new(shard: usize, interval_ms: u64) -> Self {
         Self {
-            lister: Lister::new(shard, 0, interval_ms),
+            lister: Lister::new(shard, MonoTime::ZERO, interval_ms),
             unvisited: None,
             busy: false,
         }
     }
 
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub(super) fn next_due(&self) -> Option<MonoTime> {
         (self.unvisited.is_some() && !self.busy)
-            .then_some(0)
-            .or(self.lister.next_ms())
+            .then_some(MonoTime::ZERO)
+            .or(self.lister.next_due())
     }
 }
 

@@ -178,11 +178,8 @@ impl TrueSeal {
                     inbox.index.deletions = deletions;
                 }
 
-                self.timers.arm(
-                    &mut inbox.armed_ms,
-                    now.mono_ms + RETRY_MS,
-                    Timer::Inbox(change.key),
-                );
+                self.timers
+                    .arm(&mut inbox.armed_at, now.mono + RETRY_MS, Timer::Inbox(change.key));
                 self.store_failed(now, error);
             } else if let Some((last, _)) = change.pushers.last() {
                 inbox.durable = *last;

@@ -61,7 +61,7 @@ impl Receiver {
         let mut live = inbox.index.starting_at(first.seq).peekable();
         for record in &page {
             while let Some(blob) = live.next_if(|blob| blob.seq <= record.seq) {
-                if blob.seq == record.seq && blob.expires_ms > now.wall_ms {
+                if blob.seq == record.seq && blob.expires_at > now.wall {
                     run.push(Response::Deliver(BlobId(blob.seq), &record.bytes));
                 }
             }

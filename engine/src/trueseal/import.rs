@@ -3,6 +3,7 @@
 use super::index::Blob;
 use crate::core::import::{Sink, record};
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::archive::Item;
 use drover_storage::stream::Kind;
 use drover_wire::trueseal::Key;
@@ -11,7 +12,7 @@ use drover_wire::trueseal::Key;
 pub fn blob(sink: &mut dyn Sink, recipient: Key, id: u64, expires_ms: u64, envelope: &[u8]) {
     let blob = Blob {
         seq: id,
-        expires_ms,
+        expires_at: WallTime::from_ms(expires_ms),
         bytes: envelope.len() as u32,
     };
     record(sink, &blob.record(recipient, Bytes::copy_from_slice(envelope)));

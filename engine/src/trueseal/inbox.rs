@@ -7,6 +7,7 @@ use super::{Config, DiskBudget};
 use crate::core::budget::TokenBucket;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{Caller, Cause, ConnId, Now};
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{BlobId, Key, Reason};
@@ -34,10 +35,10 @@ pub(super) struct Inbox {
     /// The index of the inbox's `Change` in commit batch number `batch`. A batch has at most one for each inbox.
     pub(super) position: u32,
     pub(super) slot: Slot,
-    pub(super) armed_ms: Option<u64>,
+    pub(super) armed_at: Option<MonoTime>,
     realm: Option<RealmId>,
     bucket: TokenBucket,
-    pushed_ms: u64,
+    pushed_at: MonoTime,
 }
 
 impl Inbox {
@@ -52,10 +53,10 @@ impl Inbox {
             batch: 0,
             position: 0,
             slot,
-            armed_ms: None,
+            armed_at: None,
             realm: None,
             bucket: TokenBucket::default(),
-            pushed_ms: 0,
+            pushed_at: MonoTime::ZERO,
         })
     }
 
@@ -79,15 +80,15 @@ impl Inbox {
         log: &RefusalLog,
     ) -> Result<Blob, RefusedPush> {
         let refuse = |reason, cause, limit, setting| {
-            log.refused(now.mono_ms, limit, setting);
+            log.refused(now.mono, limit, setting);
             RefusedPush::new(reason, cause)
         };
 
-        // Even a refused push keeps the inbox in memory for a while (see `needed_until_ms`).
-        self.pushed_ms = now.mono_ms;
+        // Even a refused push keeps the inbox in memory for a while (see `needed_until`).
+        self.pushed_at = now.mono;
         if self
             .bucket
-            .take(now.mono_ms, config.push_interval_ns(), config.push_burst)
+            .take(now.mono, config.push_interval_ns(), config.push_burst)
             .is_err()
         {
             return Err(refuse(
@@ -119,11 +120,11 @@ impl Inbox {
         let blob = Blob {
             // In a repaired or copied store, numbers below `first_seq` may have been used without `head` showing it.
             seq: config.first_seq.max(self.head + 1),
-            expires_ms: now.wall_ms + config.ttl_ms,
+            expires_at: now.wall + config.ttl_ms,
             bytes,
         };
         if let Some(limit) = &config.store_limit
-            && !limit.reserve(now.wall_ms, blob)
+            && !limit.reserve(now.wall, blob)
         {
             return Err(refuse(
                 Reason::UNAVAILABLE,
@@ -163,9 +164,9 @@ impl Inbox {
     /// When the inbox may be unloaded after its last push, which is the later of two times. Its token bucket must be
     /// full again, since unloading resets the rate limit. And 10 ms for each blob, but from 1 to 30 s in all, must have
     /// passed since the push, because a longer index costs more to reload.
-    pub(super) fn needed_until_ms(&self) -> u64 {
+    pub(super) fn needed_until(&self) -> MonoTime {
         self.bucket
-            .full_ms()
-            .max(self.pushed_ms + self.index.len().clamp(100, 3_000) * 10)
+            .full_by()
+            .max(self.pushed_at + self.index.len().clamp(100, 3_000) * 10)
     }
 }

@@ -4,6 +4,7 @@
 //! id, and its index entry carries the expiry time. Totals are recomputed from the index on load, so they cannot drift.
 
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::log::IndexEntry;
 use drover_storage::stream::{Append, Kind, Stream};
 use drover_wire::id::Hash;
@@ -21,15 +22,15 @@ pub(super) fn stream(key: Key) -> Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Blob {
     pub(super) seq: u64,
-    /// When the blob expires, in Unix milliseconds.
-    pub(super) expires_ms: u64,
+    /// When the blob expires.
+    pub(super) expires_at: WallTime,
     pub(super) bytes: u32,
 }
 
 impl Blob {
     pub(super) fn record(self, recipient: Key, envelope: Bytes) -> Append {
         let mut id = Hash([0; 32]);
-        id.0[..8].copy_from_slice(&self.expires_ms.to_be_bytes());
+        id.0[..8].copy_from_slice(&self.expires_at.as_ms().to_be_bytes());
         Append {
             stream: stream(recipient),
             seq: self.seq,
@@ -44,7 +45,7 @@ impl From<&IndexEntry> for Blob {
     fn from(entry: &IndexEntry) -> Self {
         Self {
             seq: entry.seq,
-            expires_ms: u64::from_be_bytes(entry.id.0.as_chunks().0[0]),
+            expires_at: WallTime::from_ms(u64::from_be_bytes(entry.id.0.as_chunks().0[0])),
             bytes: entry.bytes,
         }
     }
@@ -58,11 +59,11 @@ pub(super) struct Index {
     bytes: u64,
     /// The earliest expiry time among the blobs that expire out of order, if there are any. That happens after the TTL was
     /// lowered or the clock was turned back.
-    unordered_ms: Option<u64>,
+    unordered_at: Option<WallTime>,
     /// The numbers of the blobs that were removed here, and whose deletion has not been handed to the store yet.
     pub(super) deletions: Vec<RangeInclusive<u64>>,
     /// The greatest expiry time of the blobs added so far. A new blob with a lower one expires out of order.
-    latest_ms: u64,
+    latest_at: WallTime,
 }
 
 impl Index {
@@ -75,10 +76,10 @@ impl Index {
     }
 
     pub(super) fn push(&mut self, blob: Blob) {
-        if blob.expires_ms < self.latest_ms {
-            self.unordered_ms = Some(self.unordered_ms.unwrap_or(u64::MAX).min(blob.expires_ms));
+        if blob.expires_at < self.latest_at {
+            self.unordered_at = Some(self.unordered_at.unwrap_or(WallTime::MAX).min(blob.expires_at));
         }
-        self.latest_ms = self.latest_ms.max(blob.expires_ms);
+        self.latest_at = self.latest_at.max(blob.expires_at);
         self.bytes += u64::from(blob.bytes);
         self.blobs.push_back(blob);
     }
@@ -96,25 +97,25 @@ impl Index {
         self.delete(at, seq);
         if self.blobs.is_empty() {
             self.blobs = VecDeque::new();
-            self.latest_ms = 0;
-            self.unordered_ms = None;
+            self.latest_at = WallTime::ZERO;
+            self.unordered_at = None;
         }
         Some(blob)
     }
 
     /// Removes the expired blobs and returns their number.
-    pub(super) fn expire(&mut self, wall_ms: u64) -> u64 {
+    pub(super) fn expire(&mut self, wall: WallTime) -> u64 {
         let before = self.len();
-        while let Some(blob) = self.blobs.front().filter(|blob| blob.expires_ms <= wall_ms) {
+        while let Some(blob) = self.blobs.front().filter(|blob| blob.expires_at <= wall) {
             self.remove(blob.seq);
         }
 
         // If a blob has expired before one that arrived earlier, the index is rebuilt from the live ones.
-        if self.unordered_ms.take_if(|at_ms| *at_ms <= wall_ms).is_some() {
+        if self.unordered_at.take_if(|at| *at <= wall).is_some() {
             self.bytes = 0;
-            self.latest_ms = 0;
+            self.latest_at = WallTime::ZERO;
             for blob in std::mem::take(&mut self.blobs) {
-                if blob.expires_ms > wall_ms {
+                if blob.expires_at > wall {
                     self.push(blob);
                 } else {
                     self.delete(self.blobs.len(), blob.seq);
@@ -141,14 +142,17 @@ mod tests {
     #[test]
     fn blobs_expire_in_any_order_and_deletions_spare_the_live_ones() {
         let mut index = Index::default();
-        for (seq, expires_ms) in (1..).zip([10, 10, 50, 20, 30, 60]) {
+        for (seq, expires_at) in (1..).zip([10, 10, 50, 20, 30, 60]) {
             index.push(Blob {
                 seq,
-                expires_ms,
+                expires_at: WallTime::from_ms(expires_at),
                 bytes: 2,
             });
         }
-        assert_eq!([9, 10, 20, 29, 30].map(|now| index.expire(now)), [0, 2, 1, 0, 1]);
+        assert_eq!(
+            [9, 10, 20, 29, 30].map(|now| index.expire(WallTime::from_ms(now))),
+            [0, 2, 1, 0, 1]
+        );
         assert_eq!((index.bytes(), &index.deletions[..]), (4, &[0..=2, 4..=5][..]));
         assert!(index.remove(4).is_none() && index.remove(6).is_some());
         assert_eq!(index.deletions, [0..=2, 4..=6]);

@@ -7,6 +7,7 @@ use super::placement::realm_of;
 use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
 use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request, Track};
+use drover_common::time::MonoTime;
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
 use drover_storage::{Generation, StoreError};
@@ -165,9 +166,9 @@ impl TrueSeal {
         }
     }
 
-    pub(super) fn inbox_due(&mut self, now: Now, at_ms: u64, key: Key) {
+    pub(super) fn inbox_due(&mut self, now: Now, at: MonoTime, key: Key) {
         if let Some(inbox) = self.inboxes.get_mut(&key)
-            && inbox.armed_ms.take_if(|armed| *armed == at_ms).is_some()
+            && inbox.armed_at.take_if(|armed| *armed == at).is_some()
         {
             self.maintain(now, key);
         }
@@ -179,7 +180,7 @@ impl TrueSeal {
             return;
         };
 
-        self.metrics.expired.add(inbox.index.expire(now.wall_ms));
+        self.metrics.expired.add(inbox.index.expire(now.wall));
         if !inbox.index.deletions.is_empty() {
             change(&mut self.commits, &self.placement, key, inbox);
         }
@@ -187,13 +188,13 @@ impl TrueSeal {
         if !inbox.sessions.is_empty() {
             return;
         }
-        let until_ms = inbox.needed_until_ms();
-        if until_ms <= now.mono_ms && inbox.batch <= self.commits.done(Track::of(key, &self.placement)) {
+        let until = inbox.needed_until();
+        if until <= now.mono && inbox.batch <= self.commits.done(Track::of(key, &self.placement)) {
             self.inboxes.remove(&key);
         } else {
             self.timers.arm(
-                &mut inbox.armed_ms,
-                until_ms.max(now.mono_ms + RETRY_MS),
+                &mut inbox.armed_at,
+                until.max(now.mono + RETRY_MS),
                 Timer::Inbox(key),
             );
         }

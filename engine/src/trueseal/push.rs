@@ -109,7 +109,7 @@ impl TrueSeal {
         };
 
         // Expired blobs must not count against the inbox's limits.
-        self.metrics.expired.add(inbox.index.expire(now.wall_ms));
+        self.metrics.expired.add(inbox.index.expire(now.wall));
         match inbox.admit(
             now,
             push.envelope.len() as u32,

@@ -7,6 +7,7 @@ use crate::core::outbox::{MESSAGES_MAX, Outbound};
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, RefusedRequest, Timers, outbox};
 use bytes::{Buf, Bytes};
+use drover_common::time::MonoTime;
 use drover_wire::trueseal::frame::ENVELOPE_OFFSET;
 use drover_wire::trueseal::variant::Refusal;
 use drover_wire::trueseal::{BlobId, Key, Port, Reason, Request, Response, Variant};
@@ -41,10 +42,10 @@ enum Reply {
 /// Output that the socket has not taken yet.
 #[derive(Clone, Copy)]
 struct Backlog {
-    /// The number of messages that were in the outbox at `progress_ms`, plus those queued since. If the outbox holds
+    /// The number of messages that were in the outbox at `progress_at`, plus those queued since. If the outbox holds
     /// fewer, the output has made progress.
     messages: usize,
-    progress_ms: u64,
+    progress_at: MonoTime,
 }
 
 pub(super) struct Session {
@@ -58,8 +59,8 @@ pub(super) struct Session {
     unanswered_bytes: usize,
     backlog: Option<Backlog>,
     /// When the session is closed. It is fixed for a push session, and each frame of a receive session postpones it.
-    deadline_ms: u64,
-    armed_ms: Option<u64>,
+    deadline: MonoTime,
+    armed_at: Option<MonoTime>,
     /// If set, the session is no longer read, and closes after its last reply.
     ending: Option<(CloseReason, Cause)>,
     is_paused: bool,
@@ -92,7 +93,7 @@ impl Session {
     /// Creates a receive session if there is a `device`, and a push session otherwise. `age_ms` is the time since the
     /// socket was accepted, which counts only against a push session's deadline.
     pub(super) fn new(now: Now, variant: Variant, device: Option<Key>, age_ms: u64, config: &Config) -> Self {
-        let heartbeats = variant.heartbeats(now.mono_ms, config.heartbeat_interval_ms);
+        let heartbeats = variant.heartbeats(now.mono.as_ms(), config.heartbeat_interval_ms);
         let life_ms = match device {
             Some(_) => config.receive_idle_ms,
             None => config.push_deadline_ms.saturating_sub(age_ms),
@@ -104,8 +105,8 @@ impl Session {
             replied: 0,
             unanswered_bytes: 0,
             backlog: None,
-            deadline_ms: now.mono_ms + life_ms,
-            armed_ms: None,
+            deadline: now.mono + life_ms,
+            armed_at: None,
             ending: None,
             is_paused: false,
             is_dirty: false,
@@ -146,7 +147,7 @@ impl Session {
         if self.is_forwarded
             && let Some(backlog) = &mut self.backlog
         {
-            backlog.progress_ms = now.mono_ms;
+            backlog.progress_at = now.mono;
         }
     }
 
@@ -200,18 +201,18 @@ impl Session {
 
     /// Sets the session's timer to the earliest of its deadline, its next heartbeat and the next check for a stalled write.
     fn arm(&mut self, now: Now, conn: ConnId, config: &Config, timers: &mut Timers<Timer>) {
-        let heartbeat_ms = self
+        let heartbeat_at = self
             .receiver
             .as_ref()
-            .map(|receiver| receiver.heartbeats.due_ms());
-        let check_ms = self
+            .map(|receiver| MonoTime::from_ms(receiver.heartbeats.due_ms()));
+        let check_at = self
             .backlog
-            .map(|_| now.mono_ms + config.write_stall_ms.div_ceil(STALL_CHECKS));
-        let at_ms = [heartbeat_ms, check_ms]
+            .map(|_| now.mono + config.write_stall_ms.div_ceil(STALL_CHECKS));
+        let at = [heartbeat_at, check_at]
             .into_iter()
             .flatten()
-            .fold(self.deadline_ms, u64::min);
-        timers.arm(&mut self.armed_ms, at_ms, Timer::Session(conn));
+            .fold(self.deadline, MonoTime::min);
+        timers.arm(&mut self.armed_at, at, Timer::Session(conn));
     }
 }
 
@@ -245,7 +246,7 @@ impl TrueSeal {
             let inbox = self.inbox(receiver.key, fx);
             if inbox.sessions.len() >= sessions_max {
                 self.refusals.refused(
-                    now.mono_ms,
+                    now.mono,
                     "receivers",
                     "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS_PER_DEVICE",
                 );
@@ -286,7 +287,7 @@ impl TrueSeal {
         };
         // A push session's deadline is fixed.
         if port == Port::Receive {
-            session.deadline_ms = now.mono_ms + self.config.receive_idle_ms;
+            session.deadline = now.mono + self.config.receive_idle_ms;
         }
 
         let reply = match (
@@ -298,7 +299,7 @@ impl TrueSeal {
             {
                 // The guard has found a setting, so the fallback is never used.
                 let setting = self.config.setting_exceeded_by(envelope.len()).unwrap_or(FIXED);
-                self.refusals.refused(now.mono_ms, "envelope_bytes", setting);
+                self.refusals.refused(now.mono, "envelope_bytes", setting);
                 Reply::Refused(RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge))
             }
             (Ok(Request::Push(recipient, envelope)), _)
@@ -308,8 +309,7 @@ impl TrueSeal {
             }
             (Ok(Request::Push(..)), _) if self.unanswered_bytes >= SHARD_UNANSWERED_BYTES_MAX => {
                 let no_setting = FIXED;
-                self.refusals
-                    .refused(now.mono_ms, "uncommitted_bytes", no_setting);
+                self.refusals.refused(now.mono, "uncommitted_bytes", no_setting);
                 Reply::Refused(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreOverloaded))
             }
             (Ok(Request::Push(recipient, envelope)), _) => {
@@ -449,7 +449,7 @@ impl TrueSeal {
             // A new backlog starts with what was in the outbox already. New or not, it grows by what was just sent.
             let before = Backlog {
                 messages: queued - messages,
-                progress_ms: now.mono_ms,
+                progress_at: now.mono,
             };
             session.backlog.get_or_insert(before).messages += messages;
             session.arm(now, conn, &self.config, &mut self.timers);
@@ -468,18 +468,18 @@ impl TrueSeal {
     }
 
     /// Handles a session's timer: closes it after its deadline or a stalled write, and sends a heartbeat that is due.
-    pub(super) fn session_due(&mut self, now: Now, at_ms: u64, conn: ConnId, fx: &mut dyn Effects) {
-        // A timer for any time other than `armed_ms` has been superseded, and is ignored.
+    pub(super) fn session_due(&mut self, now: Now, at: MonoTime, conn: ConnId, fx: &mut dyn Effects) {
+        // A timer for any time other than `armed_at` has been superseded, and is ignored.
         let Some(session) = self
             .sessions
             .get_mut(conn)
-            .filter(|session| session.armed_ms == Some(at_ms))
+            .filter(|session| session.armed_at == Some(at))
         else {
             return;
         };
-        session.armed_ms = None;
+        session.armed_at = None;
 
-        if session.deadline_ms <= now.mono_ms {
+        if session.deadline <= now.mono {
             let cause = match session.receiver {
                 Some(_) => Cause::PeerSilent,
                 None => Cause::PushSessionTooLong,
@@ -495,9 +495,9 @@ impl TrueSeal {
             if has_progressed {
                 *backlog = Backlog {
                     messages: unsent,
-                    progress_ms: now.mono_ms,
+                    progress_at: now.mono,
                 };
-            } else if backlog.progress_ms + self.config.write_stall_ms <= now.mono_ms {
+            } else if backlog.progress_at + self.config.write_stall_ms <= now.mono {
                 self.close(
                     now,
                     conn,
@@ -512,7 +512,7 @@ impl TrueSeal {
 
         // `start` returns whether a heartbeat is due, and if so counts it as sent.
         if let Some(receiver) = &mut session.receiver
-            && receiver.heartbeats.start(now.mono_ms)
+            && receiver.heartbeats.start(now.mono.as_ms())
         {
             session.replies.push_back(Reply::Heartbeat);
             session.mark(conn, &mut self.dirty);

@@ -3,6 +3,7 @@
 
 use super::index::Blob;
 use crate::core::disk_budget::RECORD_OVERHEAD_BYTES;
+use drover_common::time::WallTime;
 use drover_storage::log::IndexEntry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,7 +47,9 @@ impl Used {
     fn add(&mut self, blob: Blob) {
         for usage in [
             &mut self.total,
-            self.by_period.entry(blob.expires_ms / PERIOD_MS).or_default(),
+            self.by_period
+                .entry(blob.expires_at.as_ms() / PERIOD_MS)
+                .or_default(),
         ] {
             usage.blobs += 1;
             usage.bytes += u64::from(blob.bytes);
@@ -85,12 +88,12 @@ impl StoreLimit {
     }
 
     /// Counts a new blob if it fits.
-    pub(super) fn reserve(&self, wall_ms: u64, blob: Blob) -> bool {
+    pub(super) fn reserve(&self, wall: WallTime, blob: Blob) -> bool {
         let used = &mut *self.used();
         while let Some(expired) = used
             .by_period
             .first_entry()
-            .filter(|period| *period.key() < wall_ms / PERIOD_MS)
+            .filter(|period| *period.key() < wall.as_ms() / PERIOD_MS)
         {
             used.total.subtract(expired.remove());
         }
@@ -106,7 +109,7 @@ impl StoreLimit {
     /// Stops counting a blob before it expires.
     pub(super) fn release(&self, blob: Blob) {
         let used = &mut *self.used();
-        if let Some(period) = used.by_period.get_mut(&(blob.expires_ms / PERIOD_MS)) {
+        if let Some(period) = used.by_period.get_mut(&(blob.expires_at.as_ms() / PERIOD_MS)) {
             let freed = Usage {
                 blobs: period.blobs.min(1),
                 bytes: period.bytes.min(blob.bytes.into()),

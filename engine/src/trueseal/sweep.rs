@@ -5,6 +5,7 @@ use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
 use crate::core::lister::{LISTER, Lister};
 use crate::core::{Caller, Effects, Now, Request};
+use drover_common::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::stream::{Kind, Listed, Stream};
 use drover_wire::trueseal::Key;
@@ -37,7 +38,11 @@ impl Sweep {
     pub(super) fn new(shard: usize, config: &Config) -> Self {
         let interval_ms = config.reap_interval_ms;
         Self {
-            lister: Lister::new(shard, interval_ms.min(FIRST_SWEEP_MS), interval_ms),
+            lister: Lister::new(
+                shard,
+                MonoTime::from_ms(interval_ms.min(FIRST_SWEEP_MS)),
+                interval_ms,
+            ),
             inboxes: Vec::new(),
             visits: 0,
         }

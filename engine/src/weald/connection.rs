@@ -24,6 +24,7 @@ use crate::weald::realm::meter::Meter;
 use crate::weald::realm::records::PackageEntry;
 use crate::weald::refusal::FrameTag;
 use bytes::Bytes;
+use drover_common::time::{MonoTime, WallTime};
 use drover_media::Sender;
 use drover_storage::log::Record;
 use drover_storage::stream::Kind;
@@ -462,30 +463,30 @@ pub(crate) struct Session {
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
     pub(crate) listed_in: u64,
     /// When the connection was opened. This and the following times are on the monotonic clock.
-    pub(crate) opened_ms: u64,
+    pub(crate) opened_at: MonoTime,
     /// When the peer last showed a sign of life.
-    pub(crate) active_ms: u64,
+    pub(crate) active_at: MonoTime,
     /// Set while the connection's parked CALL waits for a place that another connection may be about to lose.
     pub(crate) awaits_place: bool,
     /// When the connection is closed unless it shows a sign of life. It is set when the relay pings it for being idle, or
     /// because its device has joined its call again.
-    pub(crate) answer_by_ms: Option<u64>,
+    pub(crate) answer_by: Option<MonoTime>,
     /// Until this time, progress of the output does not answer that ping. The kernel still takes a few bytes for a peer
     /// that has just vanished.
-    pub(crate) doubts_progress_until_ms: u64,
+    pub(crate) doubts_progress_until: MonoTime,
     /// Since when a pending frame has been waiting for outbox room.
-    pub(crate) stalled_ms: Option<u64>,
+    pub(crate) stalled_since: Option<MonoTime>,
     /// The last time that a replay or RECON answer filled the outbox to more than three quarters. For a while after
     /// that, a full outbox is not taken as the sign of a slow reader.
-    pub(crate) filled_ms: Option<u64>,
+    pub(crate) filled_at: Option<MonoTime>,
     /// When the connection's deadlines are next checked. Timer entries for any other time are stale.
-    pub(crate) armed_ms: Option<u64>,
+    pub(crate) armed_at: Option<MonoTime>,
 }
 
 impl Session {
-    /// The state of a connection that was opened at `mono_ms`. It has sent no frame yet, so it has named no groups in
+    /// The state of a connection that was opened at `mono`. It has sent no frame yet, so it has named no groups in
     /// CONNECT, has no frame that was counted against a rate limit or refused, and waits for no write batch.
-    pub(crate) fn new(peer: Peer, mono_ms: u64) -> Self {
+    pub(crate) fn new(peer: Peer, mono: MonoTime) -> Self {
         Self {
             peer,
             state: State::Fresh,
@@ -515,25 +516,25 @@ impl Session {
             awaited_realm: None,
             track: Track::Common,
             listed_in: NO_BATCH,
-            opened_ms: mono_ms,
-            active_ms: mono_ms,
+            opened_at: mono,
+            active_at: mono,
             awaits_place: false,
-            answer_by_ms: None,
-            doubts_progress_until_ms: 0,
-            stalled_ms: None,
-            filled_ms: None,
-            armed_ms: None,
+            answer_by: None,
+            doubts_progress_until: MonoTime::ZERO,
+            stalled_since: None,
+            filled_at: None,
+            armed_at: None,
         }
     }
 
     /// Counts one frame against the per-minute counter that `pick` selects, and returns whether it is within `limit`. A
     /// frame that is dispatched again after waiting is counted only once.
-    pub(crate) fn charge(&mut self, pick: Budget, wall_ms: u64, limit: u32) -> bool {
+    pub(crate) fn charge(&mut self, pick: Budget, wall: WallTime, limit: u32) -> bool {
         if self.charged {
             return true;
         }
 
-        let fits = pick(self.budgets.get_or_insert_default()).charge(wall_ms, limit);
+        let fits = pick(self.budgets.get_or_insert_default()).charge(wall, limit);
         self.charged = fits;
         fits
     }
@@ -606,7 +607,7 @@ impl Session {
     #[inline]
     fn is_blocked(&self) -> bool {
         self.replies.len() >= ANSWERS_WAITING_MAX
-            || self.stalled_ms.is_some()
+            || self.stalled_since.is_some()
             || matches!(self.state, State::Closed | State::Admitting)
     }
 

@@ -41,6 +41,7 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::terms::Intent;
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_wire::id::{EntryHash, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::join as wire_join;
@@ -142,13 +143,12 @@ impl Part for Control {
 
 impl Control {
     /// Counts a wake registration. Returns whether it is within the device's limit.
-    pub(crate) fn charge_registration(&mut self, entry: EntryHash, mono_ms: u64) -> bool {
-        self.registered.entry(entry).or_default().charge(mono_ms)
+    pub(crate) fn charge_registration(&mut self, entry: EntryHash, mono: MonoTime) -> bool {
+        self.registered.entry(entry).or_default().charge(mono)
     }
 
     /// Drops the rate limiters of devices whose last wake registration was at least an hour ago.
-    pub(crate) fn sweep_registered(&mut self, mono_ms: u64) {
-        self.registered
-            .retain(|_, registered| !registered.is_idle(mono_ms));
+    pub(crate) fn sweep_registered(&mut self, mono: MonoTime) {
+        self.registered.retain(|_, registered| !registered.is_idle(mono));
     }
 }

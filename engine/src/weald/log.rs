@@ -20,6 +20,7 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::Refusal;
 use drops::Drops;
 use drover_common::shares::Shares;
+use drover_common::time::MonoTime;
 use drover_storage::log::Record;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::Code;
@@ -58,7 +59,7 @@ pub(crate) struct Log {
     /// Connections whose parked frame needs id files rebuilt, which cannot begin before a further answer of the store.
     pub(crate) awaiting_rebuild: Vec<ConnId>,
     /// The monotonic time until which no id files are written, because a write has failed.
-    filing_paused_until_ms: u64,
+    filing_paused_until: MonoTime,
     /// Throttles the log line about a failed batch.
     failures: LogThrottle,
 }
@@ -104,7 +105,7 @@ impl Log {
             turns: Turns::default(),
             searching: Vec::new(),
             awaiting_rebuild: Vec::new(),
-            filing_paused_until_ms: 0,
+            filing_paused_until: MonoTime::ZERO,
             failures: LogThrottle::default(),
         }
     }

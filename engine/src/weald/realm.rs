@@ -45,6 +45,7 @@ use allowance::Allowances;
 use bytes::Bytes;
 use chain::{Chain, Head};
 use directory::Directory;
+use drover_common::time::{MonoTime, WallTime};
 use drover_storage::{Generation, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;
@@ -302,7 +303,9 @@ impl Realm {
             self.chain.probations.insert(device, probation);
         } else if let Some(recovery) = tail(records::ROTATION) {
             let recovery = PublicKey::from_slice(recovery).ok_or(StoreError::Damaged)?;
-            self.chain.rotations.insert(recovery, stored_u64(value)?);
+            self.chain
+                .rotations
+                .insert(recovery, WallTime::from_ms(stored_u64(value)?));
         } else if let Some(group) = tail(records::RETENTION) {
             let group = GroupId::from_slice(group).ok_or(StoreError::Damaged)?;
             self.retain(group, Retention::from_record(group, value)?);
@@ -379,19 +382,19 @@ impl Realm {
     }
 
     /// Returns the device's current admission and its entry hash.
-    pub(crate) fn admits(&self, device: &PublicKey, wall_ms: u64) -> (Admission, EntryHash) {
+    pub(crate) fn admits(&self, device: &PublicKey, wall: WallTime) -> (Admission, EntryHash) {
         let entry = EntryHash::of(device, &self.salt);
-        (self.admits_entry(&entry, wall_ms), entry)
+        (self.admits_entry(&entry, wall), entry)
     }
 
     /// Like `admits`, for an entry hash.
-    pub(crate) fn admits_entry(&self, entry: &EntryHash, wall_ms: u64) -> Admission {
+    pub(crate) fn admits_entry(&self, entry: &EntryHash, wall: WallTime) -> Admission {
         let head = self.chain.head.as_ref();
         if head.is_some_and(|head| head.entries.contains(entry)) {
             Admission::InSet
-        } else if self.grants.get(entry).is_some_and(|g| g.is_live(wall_ms)) {
+        } else if self.grants.get(entry).is_some_and(|g| g.is_live(wall)) {
             Admission::Provisional
-        } else if head.is_none() && self.founders(wall_ms).any(|(hash, _)| hash == *entry) {
+        } else if head.is_none() && self.founders(wall).any(|(hash, _)| hash == *entry) {
             Admission::Founding
         } else {
             Admission::Refused
@@ -409,16 +412,16 @@ impl Realm {
     ///
     /// An access set is never checked against this limit. A client publishes the set after its MLS commit, so a refusal
     /// would come too late, and would hold up the removals in that set and in all later ones.
-    pub(crate) fn reached_device_limit(&self, wall_ms: u64) -> Option<u64> {
+    pub(crate) fn reached_device_limit(&self, wall: WallTime) -> Option<u64> {
         let limit = self.terms.devices?;
-        let is_joining = |entry: &&EntryHash| self.admits_entry(entry, wall_ms) == Admission::Provisional;
+        let is_joining = |entry: &&EntryHash| self.admits_entry(entry, wall) == Admission::Provisional;
         let taken = self.devices_in_set() + self.grants.keys().filter(is_joining).count();
         (taken as u64 >= limit).then_some(limit)
     }
 
     /// The devices that hold an unused, unexpired seat on the bootstrap invite, each with the seat's expiry. There are
     /// none once that invite has been redeemed.
-    pub(crate) fn founders(&self, wall_ms: u64) -> impl Iterator<Item = (EntryHash, u64)> + '_ {
+    pub(crate) fn founders(&self, wall: WallTime) -> impl Iterator<Item = (EntryHash, WallTime)> + '_ {
         let token = self
             .genesis
             .as_ref()
@@ -426,8 +429,8 @@ impl Realm {
             .map(|g| Token(g.token));
         self.seats
             .iter()
-            .filter(move |((t, _), seat)| Some(*t) == token && seat.is_running(wall_ms))
-            .map(|(_, seat)| (EntryHash(seat.device_hash), seat.expires_ms))
+            .filter(move |((t, _), seat)| Some(*t) == token && seat.is_running(wall))
+            .map(|(_, seat)| (EntryHash(seat.device_hash), WallTime::from_ms(seat.expires_ms)))
     }
 
     /// Whether the workspace has a bootstrap invite that has not been redeemed yet.
@@ -436,10 +439,10 @@ impl Realm {
     }
 
     /// The invite with this token, unless it is revoked, used up or expired.
-    pub(crate) fn live_invite(&self, token: &Token, wall_ms: u64) -> Option<&Invite> {
+    pub(crate) fn live_invite(&self, token: &Token, wall: WallTime) -> Option<&Invite> {
         self.invites
             .get(token)
-            .filter(|i| i.state == InviteState::Live && wall_ms < i.expires_ms)
+            .filter(|i| i.state == InviteState::Live && wall < WallTime::from_ms(i.expires_ms))
     }
 
     /// The index of a device's budgets. Indexes are never freed, because budgets must outlive connections; only admitted
@@ -482,9 +485,9 @@ impl Realm {
 
     /// Updates the directory's copy of the realm's founders (devices with a seat on the bootstrap invite, until the first
     /// access set is published) and of its handoff (the sealed bootstrap invite).
-    pub(crate) fn note_founders(&self, directory: &Directory, wall_ms: u64) {
+    pub(crate) fn note_founders(&self, directory: &Directory, wall: WallTime) {
         let founders = (self.chain.head.is_none() && self.is_unspent())
-            .then(|| (self.salt, self.founders(wall_ms).collect()));
+            .then(|| (self.salt, self.founders(wall).collect()));
         directory.set_founders(&self.id, founders);
         directory.set_handoff(&self.id, self.handoff.clone());
     }
@@ -494,7 +497,7 @@ impl Realm {
         &mut self,
         groups: &[GroupId],
         directory: &Directory,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Vec<GroupId> {
         let mut unknown: Vec<GroupId> = Vec::new();
         for group in groups {
@@ -507,7 +510,7 @@ impl Realm {
         if unknown.len() > room {
             // The warning is throttled, because every AUTH that names a further group gets here. The limit is logged
             // as `rows`, because each group takes one row in the store's directory.
-            if let Some(suppressed) = self.groups_full.due(now_ms) {
+            if let Some(suppressed) = self.groups_full.due(now) {
                 tracing::warn!(
                     rows = GROUPS_PER_WORKSPACE,
                     suppressed,

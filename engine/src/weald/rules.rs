@@ -15,6 +15,7 @@ use crate::weald::session::forward::forwarded_session;
 use crate::weald::tenant::Tenants;
 use crate::weald::{MEDIA_TAG, Pending, Weald};
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_media::MediaFrame;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
@@ -32,15 +33,15 @@ impl Rules for Weald {
 
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
         self.env.now = now;
-        let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
+        let opened_at = now.mono.saturating_sub(opening.age_ms);
         // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed.
         let answers_oversize = !is_websocket(&opening);
-        let mut session = Session::new(opening.peer, opened_ms);
+        let mut session = Session::new(opening.peer, opened_at);
         session.answers_oversize = answers_oversize;
 
         self.sessions.table.insert(conn, session);
         self.sessions
-            .arm(conn, opened_ms + self.env.config.handshake_timeout_ms);
+            .arm(conn, opened_at + self.env.config.handshake_timeout_ms);
 
         if self.env.draining {
             self.fail_over(conn, fx);
@@ -51,7 +52,7 @@ impl Rules for Weald {
     fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {
         self.env.now = now;
         let mut session = migration.open::<Session>();
-        session.armed_ms = None; // its timer is on the previous shard
+        session.armed_at = None; // its timer is on the previous shard
         self.adopt(conn, session, fx);
         self.settle(fx);
     }
@@ -122,7 +123,7 @@ impl Rules for Weald {
 
     fn realtime_slots(&self, now: Now, slots: &mut SlotSet) {
         let calls = &self.realtime.calls;
-        let has_call = |realm| self.tenants.has_call(realm, calls, now.mono_ms);
+        let has_call = |realm| self.tenants.has_call(realm, calls, now.mono);
         let calling = self.loads.io.iter().filter(|(realm, _)| has_call(*realm));
         slots.extend(calling.filter_map(|(_, io)| io.slot));
     }
@@ -150,13 +151,13 @@ impl Rules for Weald {
             return Flow::Pause;
         }
 
-        session.active_ms = now.mono_ms;
-        session.answer_by_ms = None; // any frame answers the ping that an idle connection gets
+        session.active_at = now.mono;
+        session.answer_by = None; // any frame answers the ping that an idle connection gets
         session.refused = false;
         if let Some(realm_idx) = session.realm {
             self.tenants
                 .meter(realm_idx)
-                .received(message.payload().len(), now.wall_ms);
+                .received(message.payload().len(), now.wall);
         }
 
         // A connection in a call is read although its BLOB request is still unanswered. The call's MEDIA is forwarded,
@@ -230,24 +231,24 @@ impl Rules for Weald {
         }
 
         self.tenants
-            .count_refusals(self.env.refused.get_mut(), self.env.now.mono_ms);
+            .count_refusals(self.env.refused.get_mut(), self.env.now.mono);
         self.log.submit_searches(&mut self.sessions.table, &self.env, fx);
         self.log
             .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
         self.realtime.hand_over_wakes(fx);
     }
 
-    fn next_wake_ms(&self) -> Option<u64> {
-        let timer = self.sessions.timers.next_ms();
+    fn next_wake(&self) -> Option<MonoTime> {
+        let timer = self.sessions.timers.next_due();
         // The periodic sweep evicts pages of the groups' indexes. A shard without groups need not wake up for it.
-        let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep_ms);
-        let pages = (!self.log.cached_pages.is_empty()).then_some(0);
+        let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep);
+        let pages = (!self.log.cached_pages.is_empty()).then_some(MonoTime::ZERO);
         [
             timer,
             sweep,
             pages,
-            self.collector.next_ms(),
-            self.realtime.next_ms(),
+            self.collector.next_due(),
+            self.realtime.next_due(),
         ]
         .into_iter()
         .flatten()
@@ -282,8 +283,8 @@ impl Rules for Weald {
             return Flow::Pause;
         }
 
-        session.active_ms = now.mono_ms;
-        session.answer_by_ms = None;
+        session.active_at = now.mono;
+        session.answer_by = None;
 
         // If the outbox is short of room, `fx.room` first writes to the socket, so a second attempt can succeed.
         let is_sent =
@@ -298,7 +299,7 @@ impl Rules for Weald {
     /// the device need not be woken for that.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(session) = self.sessions.get_mut(conn) {
-            session.answer_by_ms = None;
+            session.answer_by = None;
         }
         self.progressed(now, conn, fx);
         if let Some(session) = self.sessions.get(conn)
@@ -312,12 +313,12 @@ impl Rules for Weald {
     fn progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
         if let Some(session) = self.sessions.get_mut(conn) {
-            session.active_ms = now.mono_ms;
-            session.answer_by_progress(now.mono_ms);
+            session.active_at = now.mono;
+            session.answer_by_progress(now.mono);
             // The relay does not read from a connection whose outbox is full, so progress on such a connection means
             // that the outbox is draining. The timeout for slow readers therefore starts again.
-            if session.stalled_ms.is_some() {
-                session.stalled_ms = Some(now.mono_ms);
+            if session.stalled_since.is_some() {
+                session.stalled_since = Some(now.mono);
             }
         }
         self.settle(fx);

@@ -92,7 +92,7 @@ impl Sessions {
         };
 
         let mut conns: Vec<ConnId> = realm.connections().collect();
-        conns.sort_unstable_by_key(|conn| (self.get(*conn).map(|session| session.opened_ms), *conn));
+        conns.sort_unstable_by_key(|conn| (self.get(*conn).map(|session| session.opened_at), *conn));
         let kept = usize::try_from(kept).unwrap_or(usize::MAX);
         conns.into_iter().skip(kept).map(|conn| (conn, refusal)).collect()
     }
@@ -116,7 +116,7 @@ impl Weald {
         let subscribed = std::mem::take(&mut session.subscribed);
         if session.media.take().is_some() {
             let meter = realm.map(|realm| self.tenants.meter(realm));
-            self.realtime.leave_calls(conn, meter, self.env.now.mono_ms);
+            self.realtime.leave_calls(conn, meter, self.env.now.mono);
         }
         for group in subscribed {
             if let Some(group) = self.log.groups.get_mut(group) {

@@ -44,6 +44,7 @@ use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::RealmReport;
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::terms::Terms;
+use drover_common::time::MonoTime;
 use drover_media::Calls;
 use drover_storage::{Generation, RealmId};
 use drover_wire::id::{Hash, Token};
@@ -208,9 +209,9 @@ impl Tenants {
     }
 
     /// Whether one of the workspace's calls is not idle at this time.
-    pub(crate) fn has_call(&self, realm_idx: RealmIdx, calls: &Calls<ConnId>, mono_ms: u64) -> bool {
+    pub(crate) fn has_call(&self, realm_idx: RealmIdx, calls: &Calls<ConnId>, mono: MonoTime) -> bool {
         let meter = &self.accounts[realm_idx].meter;
-        meter.active_calls(calls, mono_ms).next().is_some()
+        meter.active_calls(calls, mono).next().is_some()
     }
 
     /// Returns the copy of a workspace's `Tenant` that was made at the end of a load that was not for a client. `None`

@@ -174,7 +174,7 @@ fn slow_genesis_commit_still_spends_the_invite() {
     let set = Draft::genesis(&salt, &[&founder], &[&Device::new(2)], &[]).by(&founder);
     w.hold(Kind::Commit);
     w.say(c, access(&set.encode()));
-    w.set_wall(EPOCH_MS + 600_001);
+    w.set_wall(EPOCH + 600_001);
     w.release(Kind::Commit);
     assert_eq!(w.got(c), [Got::Access(set.digest().0.to_vec())]);
     assert!(w.report(&minted.realm).unwrap().unredeemed.is_none());
@@ -408,9 +408,9 @@ fn rotation_rules() {
     let set = again.by(&ws.recovery);
     let c = w.login(&ws.recovery.clone(), &[group(1)]);
     assert_eq!(w.publish(c, &set), denied_at(&ws));
-    w.set_wall(EPOCH_MS + 86_400_000 - 1);
+    w.set_wall(EPOCH + 86_400_000 - 1);
     assert_eq!(w.publish(c, &set), denied_at(&ws));
-    w.set_wall(EPOCH_MS + 86_400_000);
+    w.set_wall(EPOCH + 86_400_000);
     w.accept(c, &mut ws, set);
 }
 
@@ -428,7 +428,7 @@ fn probation_restricts_an_authorizer() {
     let unpinned = ws.removing(&[&member]);
     let refused_now = unpinned.by(&device);
     assert_eq!(w.publish(c, &refused_now), denied_at(&ws));
-    w.set_wall(EPOCH_MS + 400 * 86_400_000);
+    w.set_wall(EPOCH + 400 * 86_400_000);
     assert_eq!(
         w.publish(c, &refused_now),
         denied_at(&ws),
@@ -717,7 +717,7 @@ fn lapsed_grant_ends_its_socket() {
     let set = ws.adding(&[&carried]).by(&ws.founder);
     w.accept(admin, &mut ws, set);
     assert_eq!(w.stored(s, group(1), b"in time"), 1);
-    w.set_wall(EPOCH_MS + 30_000);
+    w.set_wall(EPOCH + 30_000);
     assert_eq!(w.ask(s, send(group(1), b"too late")), []);
     assert_eq!(w.closed(s), Some((CloseHow::Evict, CloseReason::Evicted)));
     assert_eq!(w.store.appended_records(), 1);
@@ -738,7 +738,7 @@ fn access_budget_is_thirty() {
     }
     assert_eq!(w.ask1(admin, access(&[])), limited(Code::RateLimited, 60, 30));
     assert_eq!(w.stored(admin, group(1), b"x"), 1);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert!(matches!(w.ask1(admin, access(&[])), Got::Access(_)));
 }
 

@@ -155,7 +155,7 @@ impl Media {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let file = File::create(path).unwrap();
         file.set_len(bytes).unwrap();
-        file.set_modified(UNIX_EPOCH + Duration::from_millis(self.w.now.wall_ms))
+        file.set_modified(UNIX_EPOCH + Duration::from_millis(self.w.now.wall.as_ms()))
             .unwrap();
     }
 
@@ -212,7 +212,7 @@ impl Media {
     }
 
     fn later(&mut self, ms: u64) -> &mut Self {
-        self.w.now.wall_ms += ms;
+        self.w.now.wall += ms;
         self
     }
 
@@ -529,7 +529,7 @@ fn the_collector_deletes_only_what_is_due() {
     m.plant(stray, 5);
     m.claim(&[named, omitted]);
     m.claim(&[named]);
-    let due_s = (m.w.now.wall_ms + 8 * DAY_MS) / 1000;
+    let due_s = (m.w.now.wall.as_ms() + 8 * DAY_MS) / 1000;
     m.expect(policy(&a_policy(group(1), 1, due_s, &[&m.ws.founder])), "Ack");
     for (days, n) in [(1, unclaimed), (1, stray), (28, omitted)] {
         assert_eq!(

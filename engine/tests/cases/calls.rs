@@ -399,11 +399,11 @@ fn calls_are_120_a_minute() {
     assert_eq!(w.got(c[1]), []);
     assert_eq!(w.ask(c[0], audio(1)), []);
     assert_eq!(w.got(c[1]), [heard(1)]);
-    w.set_wall(EPOCH_MS + 59_999);
+    w.set_wall(EPOCH + 59_999);
     assert_eq!(w.ask1(c[0], offer(CALL)), limited(Code::RateLimited, 60, 120));
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.ask(c[0], offer(CALL)), []);
-    w.set_wall(EPOCH_MS - 1);
+    w.set_wall(EPOCH - 1);
     assert_eq!(w.ask(c[0], offer(CALL)), [], "a clock that stepped back");
 }
 
@@ -498,7 +498,7 @@ fn a_flood_gets_one_refusal_a_second() {
     // In the middle of a window, a second back.
     w.say(c[0], audio(0));
     w.advance(500);
-    w.now.wall_ms -= 1_000;
+    w.now.wall = w.now.wall - 1_000;
     for seq in 0..60 {
         assert_eq!(w.ask(c[0], audio(seq)), []);
     }
@@ -787,7 +787,7 @@ fn an_offer_wakes() {
         c.max_concurrent_calls = Some(1);
     });
     let (mut w, _, c) = with(push, 3);
-    let expires_at_ms = w.now.wall_ms + 1_000_000;
+    let expires_at_ms = w.now.wall.as_ms() + 1_000_000;
     let register = frame(&Frame::Wake(Wake::Register {
         handle: [9; 16],
         categories: 2,

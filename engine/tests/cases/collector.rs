@@ -62,11 +62,11 @@ fn founded(members: &[&Device]) -> (World, Workspace, C) {
 
 /// Advances to a later time, by which idle sockets have closed.
 fn later(w: &mut World, ms: u64) {
-    w.now.wall_ms += ms;
+    w.now.wall += ms;
 }
 
 fn register(w: &mut World, c: C, n: u8, ahead_ms: u64) {
-    let expires_at_ms = w.now.wall_ms + ahead_ms;
+    let expires_at_ms = w.now.wall.as_ms() + ahead_ms;
     let register = Wake::Register {
         handle: [n; 16],
         categories: 1,
@@ -97,8 +97,8 @@ fn invite(w: &mut World, ws: &Workspace, c: C, n: u8, uses: u8, life_ms: u64, bu
         token,
         workspace: group(1).0,
         issuer: PublicKey([0; 32]),
-        issued_at_ms: w.now.wall_ms,
-        expires_ms: w.now.wall_ms + life_ms,
+        issued_at_ms: w.now.wall.as_ms(),
+        expires_ms: w.now.wall.as_ms() + life_ms,
         uses,
         code_hash: Hash(code::hash(&symbols, &token.0).unwrap()),
         scopes: vec![group(1)],
@@ -148,11 +148,11 @@ fn passes_keep_their_interval() {
     let mut w = World::with(config(|c| c.janitor_interval_ms = INTERVAL_MS));
     w.found("ws:one", &[], &[group(1)]);
     w.restart();
-    let begun_ms = w.now.mono_ms;
+    let begun_at = w.now.mono;
     let passed = |w: &World| w.metrics[0].collector_passed_ms.get();
-    let mut last_ms = begun_ms;
+    let mut last_at = begun_at;
     let mut jitters = Vec::new();
-    let mut listed_ms = None;
+    let mut listed_at = None;
     for n in 1..=100_u64 {
         let (before, loads) = (passed(&w), w.store.calls(Kind::Load));
         w.advance(INTERVAL_MS - 1);
@@ -165,14 +165,14 @@ fn passes_keep_their_interval() {
             assert!(waited_ms < INTERVAL_MS + INTERVAL_MS / 10, "pass {n} is late");
         }
         jitters.push(waited_ms - INTERVAL_MS);
-        last_ms += waited_ms;
-        assert_eq!(last_ms, w.now.mono_ms);
+        last_at += waited_ms;
+        assert_eq!(last_at, w.now.mono);
         // The realm, and in a listing its partitions of larger values.
         let whole = w.store.calls(Kind::Load) - loads;
-        let is_listing = last_ms >= *listed_ms.get_or_insert(last_ms) + 96 * INTERVAL_MS;
+        let is_listing = last_at >= *listed_at.get_or_insert(last_at) + 96 * INTERVAL_MS;
         assert_eq!(whole, if is_listing { 1 + 2 } else { 1 }, "pass {n}");
         if is_listing {
-            listed_ms = Some(last_ms);
+            listed_at = Some(last_at);
         }
     }
     jitters.dedup();
@@ -346,7 +346,7 @@ fn an_expired_handoff_is_deleted() {
     let m = w.mint("ws:one");
     // [link, code, fingerprint, expires, recipient]
     let mut value = b"\x85\x61l\x61c\x61f\x1b".to_vec();
-    value.extend_from_slice(&(w.now.wall_ms + DAY_MS).to_be_bytes());
+    value.extend_from_slice(&(w.now.wall.as_ms() + DAY_MS).to_be_bytes());
     value.extend_from_slice(&[LONG_BYTES, 32]);
     value.extend_from_slice(&[9; 32]);
     let batch = ControlBatch {
@@ -669,7 +669,7 @@ fn each_step_fails_alone() {
         ..NOTHING
     };
     assert_eq!(got, expected);
-    assert_eq!(w.metrics[0].collector_passed_ms.get(), w.now.wall_ms);
+    assert_eq!(w.metrics[0].collector_passed_ms.get(), w.now.wall.as_ms());
 }
 
 /// A commit with an unknown outcome unloads the realm as usual, and the pass continues with the next realm.

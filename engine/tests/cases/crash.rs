@@ -317,7 +317,7 @@ fn run(flow: &Flow) {
                 case.w.restart();
             }
             let again = |case: &mut Case, what: &str| {
-                case.w.now.wall_ms += 60_000; // budgets
+                case.w.now.wall += 60_000; // budgets
                 (flow.act)(case);
                 check(&case.w, &case.realm, what);
                 assert!((flow.done)(case), "{what}: succeeds afterwards");
@@ -732,7 +732,7 @@ fn sweep() {
             let admin = case.w.login(&ws.founder, &[group(1)]);
             let short = record_with(&ws, 2, 1, &[group(1)], |r| r.expires_ms = EPOCH_MS + 300_000);
             case.w.issue(admin, &ws, &short);
-            case.w.set_wall(EPOCH_MS + 600_000);
+            case.w.set_wall(EPOCH + 600_000);
             case
         },
         act: |case| {

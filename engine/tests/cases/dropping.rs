@@ -276,7 +276,7 @@ fn verdicts_come_in_order() {
     };
     ask(&mut s, &wrong(&chain, 7), Verdict::NoRetentionChain);
     // A policy alone makes no chain.
-    let p = a_policy(g, 1, s.w.now.wall_ms / 1000 + 100, &[&by[0], &by[1]]);
+    let p = a_policy(g, 1, s.w.now.wall.as_ms() / 1000 + 100, &[&by[0], &by[1]]);
     assert_eq!(s.w.ask1(s.c, policy(&p)), acked(p.digest()));
     ask(&mut s, &wrong(&chain, 7), Verdict::NoRetentionChain);
     chain = s.w.begin_chain(s.c, g, key(10));
@@ -307,7 +307,7 @@ fn verdicts_come_in_order() {
 #[test]
 fn authorization_is_a_policys_or_a_destructions() {
     let mut s = Scene::without_policy(World::new());
-    let now = s.w.now.wall_ms / 1000;
+    let now = s.w.now.wall.as_ms() / 1000;
     s.fill();
     let target = |n| Hash([n; 32]);
     s.destruction(group(1), b"drop_before", target(1), now);
@@ -979,7 +979,7 @@ fn a_duplicate_is_found_in_an_evicted_page_whose_deletion_is_in_flight() {
 fn what_a_drop_has_deleted_is_no_longer_overdue() {
     let mut s = Scene::with(World::with(config(|c| c.retention_days = Some(1))));
     s.fill();
-    s.w.now.wall_ms += 2 * DAY_MS;
+    s.w.now.wall += 2 * DAY_MS;
     let overdue = |w: &mut World| w.run_pass(Pass::Ordinary).retention_overdue.envelopes;
     assert_eq!(overdue(&mut s.w), 14);
 

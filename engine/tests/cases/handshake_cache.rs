@@ -121,7 +121,7 @@ impl Host for Importer<'_> {
     }
 
     fn now(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.borrow().now.wall_ms)
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.borrow().now.wall.as_ms())
     }
 }
 

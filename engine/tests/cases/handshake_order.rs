@@ -36,7 +36,7 @@ fn numbers_ascend_in_every_batch_of_four_from_two_members_in_two_groups() {
 
     // Two bits of `case` choose each handshake's publisher and group. By symmetry, those of the last are fixed.
     for case in 0..64 {
-        w.set_wall(EPOCH_MS + case as u64 * 60_000);
+        w.set_wall(EPOCH + case as u64 * 60_000);
         begin_slow_commit(&mut w, members[0], &distinct(case));
         for place in 0..4 {
             let bits = case >> (2 * place);

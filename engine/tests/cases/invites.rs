@@ -1,6 +1,7 @@
 //! INVITE and the scoped invite's life: creation, seats, commits, parking, refresh, revocation, expiry (docs/protocol/invites.md).
 
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Token};
@@ -40,7 +41,7 @@ fn one_seat_from_reserve_to_receipt() {
     let (c, joiner) = (w.open(), Device::new(9));
     let first = w.reserve(c, &m, CODE, [1; 16], &joiner);
     assert_eq!(first, reserved_until(EPOCH_MS + 600_000));
-    w.set_wall(EPOCH_MS + 1_000);
+    w.set_wall(EPOCH + 1_000);
     assert_eq!(w.reserve(c, &m, CODE, [1; 16], &joiner), first);
     assert_eq!(w.invites(admin)[0].remaining, 0);
     assert_eq!(w.reserve(c, &m, CODE, [2; 16], &Device::new(8)), join_refused());
@@ -56,7 +57,7 @@ fn one_seat_from_reserve_to_receipt() {
             w.restart();
         }
         assert_eq!(w.commit(&m, 1, &joiner, group(1)), receipt);
-        w.set_wall(EPOCH_MS + 3 * DAY_MS);
+        w.set_wall(EPOCH + 3 * DAY_MS);
         assert_eq!(w.commit(&m, 1, &joiner, group(1)), receipt);
         assert!(
             w.admits(&joiner, &[group(1)]),
@@ -68,7 +69,7 @@ fn one_seat_from_reserve_to_receipt() {
         w.reserve(late, &m, CODE, [3; 16], &Device::new(7)),
         join_refused()
     );
-    w.set_wall(EPOCH_MS + 7 * DAY_MS);
+    w.set_wall(EPOCH + 7 * DAY_MS);
     assert_eq!(w.commit(&m, 1, &joiner, group(1)), join_refused());
     assert!(!w.admits(&joiner, &[group(1)]));
     let _ = ws;
@@ -101,7 +102,7 @@ fn two_scopes_take_two_commits() {
         if finish {
             assert_eq!(w.commit(&m, 1, &joiner, group(2)), receipt(&m, [1; 16], group(2)));
         }
-        w.set_wall(EPOCH_MS + 600_000);
+        w.set_wall(EPOCH + 600_000);
         assert_eq!(w.admits(&joiner, &[group(1)]), finish);
         let again = w.commit(&m, 1, &joiner, group(2));
         let expected = if finish {
@@ -110,7 +111,7 @@ fn two_scopes_take_two_commits() {
             join_refused()
         };
         assert_eq!(again, expected);
-        w.set_wall(EPOCH_MS + 7 * DAY_MS - 1);
+        w.set_wall(EPOCH + 7 * DAY_MS - 1);
         assert_eq!(w.admits(&joiner, &[group(1)]), finish);
     }
 }
@@ -197,7 +198,7 @@ fn an_expired_invite_serves_nothing() {
         RefreshAnswer::Accepted
     );
     assert_eq!(w.records_in(&ws, "invites").len(), 2);
-    w.set_wall(EPOCH_MS + 7 * DAY_MS);
+    w.set_wall(EPOCH + 7 * DAY_MS);
     assert_eq!(w.record_of(&m.token), b"");
     assert_eq!(w.bundles(&m.token, group(1)), []);
     assert_eq!(w.commit(&m, 1, &joiner, group(1)), join_refused());
@@ -219,7 +220,7 @@ fn the_sweep_returns_lapsed_seats() {
     }
     w.commit(&m, 3, &Device::new(13), group(1));
     assert_eq!(w.invites(admin)[0].remaining, 0);
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     for _ in 0..2 {
         w.sweep();
         let admin = w.login(&Device::new(1), &[group(1)]);
@@ -276,7 +277,7 @@ fn refresh_keeps_three_and_the_issued_one() {
     w.seat(&m, 1, &stranger);
     let c = admin;
     for n in 2..=20u64 {
-        w.set_wall(EPOCH_MS + n);
+        w.set_wall(EPOCH + n);
         assert_eq!(
             w.say_refresh(c, &m.token, group(1), n, &[n as u8]),
             RefreshAnswer::Accepted
@@ -318,7 +319,7 @@ fn refresh_keeps_three_and_the_issued_one() {
     );
     assert_eq!(w.bundles(&m.token, group(1)), kept);
     // The same epoch again replaces its ciphertext and is the newest.
-    w.set_wall(EPOCH_MS + 1_000);
+    w.set_wall(EPOCH + 1_000);
     let c = w.login(&ws.founder, &[group(1)]);
     w.say_refresh(c, &m.token, group(1), 18, b"again");
     let got = w.bundles(&m.token, group(1));
@@ -359,7 +360,7 @@ fn a_parked_seat_lasts_as_long_as_its_invite() {
     w.commit(&m, 3, &Device::new(6), group(1));
     assert_eq!(w.ask1(c, park(&m, [3; 16], &Device::new(6))), join_refused());
     w.restart();
-    w.set_wall(end - 1);
+    w.set_wall(WallTime::from_ms(end - 1));
     let c = w.open();
     assert_eq!(w.ask1(c, park(&m, [2; 16], &Device::new(7))), join_refused());
     assert!(w.admits(&joiner, &[group(1)]));
@@ -378,7 +379,7 @@ fn a_parked_founder_is_still_founding() {
         w.ask1(c, park(&m, [1; 16], &founder)),
         parked_until(EPOCH_MS + DAY_MS)
     );
-    w.set_wall(EPOCH_MS + 600_001);
+    w.set_wall(EPOCH + 600_001);
     let c = w.login(&founder, &[group(1)]);
     let salt = w.state(c).salt;
     let set = Draft::genesis(&salt, &[&founder], &[&Device::new(2)], &[]).by(&founder);
@@ -607,7 +608,7 @@ fn invite_budget_is_thirty() {
         limited(Code::RateLimited, 60, 30)
     );
     assert_eq!(w.stored(admin, group(1), b"x"), 1);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.invites(admin), []);
 }
 
@@ -625,7 +626,7 @@ fn a_token_is_used_once_and_only_live_invites_are_listed() {
         r.expires_ms = EPOCH_MS + DAY_MS;
     });
     for (n, record) in [&small, &large].into_iter().enumerate() {
-        w.set_wall(EPOCH_MS + n as u64);
+        w.set_wall(EPOCH + n as u64);
         w.issue(admin, &ws, record);
         let before = w.records(&ws.minted.realm);
         w.issue(admin, &ws, record);
@@ -655,7 +656,7 @@ fn a_token_is_used_once_and_only_live_invites_are_listed() {
         (list[0].seats, list[0].scope_count, list[0].state),
         (2, 1, State::Live)
     );
-    w.set_wall(EPOCH_MS + DAY_MS);
+    w.set_wall(EPOCH + DAY_MS);
     assert_eq!(w.invites(admin).len(), 1, "an expired one is not listed");
     let m = Minted {
         realm: ws.minted.realm.clone(),
@@ -702,7 +703,7 @@ fn all_refusals_of_a_scoped_invite_are_identical() {
     w.seat(&dead, 1, &voided);
     w.say(admin, revoke(&dead.token));
     w.seat(&live, 1, &late); // lapses
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     w.seat(&live, 2, &joiner); // gives seat 1 back
     w.seat(&full, 1, &Device::new(11));
     let ok = reserve(&live, CODE, [2; 16], &joiner);
@@ -876,8 +877,8 @@ fn a_grant_is_never_shortened() {
     let short = record_with(&ws, 2, 1, &[group(1)], |r| r.expires_ms = EPOCH_MS + DAY_MS);
     let short = w.issue(admin, &ws, &short);
     w.seat(&short, 1, &joiner);
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     assert!(w.admits(&joiner, &[group(1)]));
-    w.set_wall(EPOCH_MS + 6 * DAY_MS);
+    w.set_wall(EPOCH + 6 * DAY_MS);
     assert!(w.admits(&joiner, &[group(1)]));
 }

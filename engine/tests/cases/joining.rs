@@ -35,7 +35,7 @@ fn reserve_is_idempotent_per_nonce() {
     let (c, device) = (w.open(), Device::new(1));
     let first = w.reserve(c, &m, &m.code, [1; 16], &device);
     assert_eq!(reserved(&first), EPOCH_MS + 600_000);
-    w.set_wall(EPOCH_MS + 1_000);
+    w.set_wall(EPOCH + 1_000);
     let sloppy = m
         .code
         .to_lowercase()
@@ -157,7 +157,7 @@ fn all_refusals_are_identical() {
     }
     // An expired invite gets the same answer.
     let (mut w, m) = minted();
-    w.set_wall(EPOCH_MS + 86_400_000);
+    w.set_wall(EPOCH + 86_400_000);
     let c = w.open();
     w.say(c, drover_test_host::weald::reserve(&m, &m.code, [1; 16], &other));
     assert_eq!(w.take_all(c), [JOIN_REFUSED]);
@@ -188,13 +188,13 @@ fn five_wrong_codes_cool_a_source_down() {
     );
     assert_eq!(w.hashes(), 5, "a source in cooldown causes no hashing");
     w.restart();
-    w.set_wall(EPOCH_MS + 899_999);
+    w.set_wall(EPOCH + 899_999);
     let c = w.open_on(0, "a");
     assert_eq!(
         w.reserve(c, &m, &m.code, [1; 16], &device),
         refused(Code::SeatsExhausted)
     );
-    w.set_wall(EPOCH_MS + 900_000);
+    w.set_wall(EPOCH + 900_000);
     assert!(matches!(
         w.reserve(c, &m, &m.code, [1; 16], &device),
         Got::Join(_)
@@ -238,7 +238,7 @@ fn twenty_five_wrong_codes_cool_a_token_down() {
             .count()
     };
     assert_eq!(rows(&w), 5);
-    w.set_wall(EPOCH_MS + 900_000);
+    w.set_wall(EPOCH + 900_000);
     assert!(matches!(
         w.reserve(c, &m, &m.code, [1; 16], &device),
         Got::Join(_)
@@ -361,7 +361,7 @@ fn record_without_a_store_is_empty() {
 fn reservation_is_clamped_and_returns() {
     let (mut w, m) = minted();
     let (c, day) = (w.open(), 86_400_000);
-    w.set_wall(EPOCH_MS + day - 120_000);
+    w.set_wall(EPOCH + day - 120_000);
     assert_eq!(
         reserved(&w.reserve(c, &m, &m.code, [1; 16], &Device::new(1))),
         EPOCH_MS + day
@@ -369,12 +369,12 @@ fn reservation_is_clamped_and_returns() {
     let (mut w, m) = minted();
     let c = w.open();
     reserved(&w.reserve(c, &m, &m.code, [1; 16], &Device::new(1)));
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     reserved(&w.reserve(c, &m, &m.code, [2; 16], &Device::new(2)));
     assert!(!w.admits(&Device::new(1), &[]) && w.admits(&Device::new(2), &[]));
     let gone = w.reserve(c, &m, &m.code, [1; 16], &Device::new(1));
     assert_eq!(gone, refused(Code::SeatsExhausted), "a released nonce");
-    w.set_wall(EPOCH_MS + 1_200_000);
+    w.set_wall(EPOCH + 1_200_000);
     reserved(&w.reserve(c, &m, &m.code, [3; 16], &Device::new(3)));
     assert_eq!(
         w.reserve(c, &m, &m.code, [4; 16], &Device::new(4)),
@@ -403,7 +403,7 @@ fn record_is_served_while_the_invite_lives() {
     for token in [&[9; 16][..], &[9; 3], &ws.minted.token.0] {
         assert_eq!(ask(&mut w, token), empty);
     }
-    w.set_wall(EPOCH_MS + 86_400_000);
+    w.set_wall(EPOCH + 86_400_000);
     assert_eq!(ask(&mut w, &m.token.0), empty);
 }
 

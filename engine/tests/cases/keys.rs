@@ -1,5 +1,6 @@
 //! KEYS: lists of one-time packages, and that none is served twice (docs/protocol/keys.md).
 
+use drover_common::time::WallTime;
 use drover_engine::core::effects::CloseReason;
 use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
@@ -128,7 +129,7 @@ fn a_device_keeps_a_hundred_packages() {
     let got = [only(w.got(o)), only(w.got(other))];
     assert_eq!(got[0], Got::Published(51));
     assert_eq!(got[1], limited(Code::SeatsExhausted, 0, 100));
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(drained(&mut w, p, &owner), packages(0, 51));
 }
 
@@ -201,7 +202,7 @@ fn an_undelivered_fetch_puts_them_back() {
     for hang_up in [false, true] {
         let (mut w, _, owner, o, p) = pair();
         assert_eq!(w.ask1(o, keys_publish(&[b"a", b"b"])), Got::Published(2));
-        w.set_wall(EPOCH_MS + 500);
+        w.set_wall(EPOCH + 500);
         assert_eq!(w.ask1(o, keys_publish(&[b"c"])), Got::Published(3));
         w.subscribe(p, group(1), 0);
         w.stop_reading(p, 0);
@@ -221,13 +222,13 @@ fn an_undelivered_fetch_puts_them_back() {
         let got = w.ask1(reader, keys_publish(&[b"x"]));
         assert_eq!(got, limited(Code::SeatsExhausted, 0, 100));
         // Put back with the whole seconds they had left: the fraction is lost.
-        let passed = w.now.wall_ms - EPOCH_MS;
+        let passed = w.now.wall.as_ms() - EPOCH_MS;
         let end = EPOCH_MS + LIFE_MS - (passed.next_multiple_of(1000) - passed);
         assert!(!hang_up || end == EPOCH_MS + LIFE_MS - 500);
-        w.set_wall(end - 1);
+        w.set_wall(WallTime::from_ms(end - 1));
         assert_eq!(depth(&mut w, &owner), 102);
         let late = usize::from(hang_up);
-        w.set_wall(end - 1 + late as u64);
+        w.set_wall(WallTime::from_ms(end - 1 + late as u64));
         let p = w.login(&Device::new(6), &[group(1)]);
         let mut all = drained(&mut w, p, &owner);
         let behind = all.split_off(100);
@@ -244,27 +245,27 @@ fn an_undelivered_fetch_puts_them_back() {
 fn packages_live_ninety_days() {
     let (mut w, ws, owner, o, p) = pair();
     assert_eq!(w.ask1(o, keys_publish(&[b"a", b"b"])), Got::Published(2));
-    w.set_wall(EPOCH_MS + 1_000);
+    w.set_wall(EPOCH + 1_000);
     assert_eq!(w.ask1(o, keys_publish(&[b"c"])), Got::Published(3));
     // Taken in time, and given back less than a second before their end.
     w.hold(Kind::Get);
     w.say(p, keys_fetch(owner.public(), 1));
     w.hang_up(p);
-    w.set_wall(EPOCH_MS + LIFE_MS - 999);
+    w.set_wall(EPOCH + LIFE_MS - 999);
     w.release(Kind::Get);
     let o = w.login(&owner, &[group(1)]);
     assert_eq!(w.ask1(o, keys_publish(&[])), Got::Published(2));
-    w.set_wall(EPOCH_MS + LIFE_MS);
+    w.set_wall(EPOCH + LIFE_MS);
     assert_eq!(w.ask1(o, keys_publish(&[])), Got::Published(1));
     let p = w.login(&Device::new(6), &[group(1)]);
     assert_eq!(w.ask1(p, keys_fetch(owner.public(), 8)), bundles(&[b"c"]));
     assert_eq!(w.ask1(o, publish_all(&packages(0, 100))), Got::Published(100));
-    w.set_wall(EPOCH_MS + 2 * LIFE_MS);
+    w.set_wall(EPOCH + 2 * LIFE_MS);
     let o = w.login(&owner, &[group(1)]);
     assert_eq!(w.ask1(o, keys_publish(&[b"last"])), Got::Published(1));
     w.sweep();
     assert_eq!(w.records_in(&ws, "packages").len(), 1);
-    w.set_wall(EPOCH_MS + 3 * LIFE_MS + 1);
+    w.set_wall(EPOCH + 3 * LIFE_MS + 1);
     let o = w.login(&owner, &[group(1)]);
     w.sweep();
     assert_eq!(w.records_in(&ws, "packages").len(), 0);
@@ -320,7 +321,7 @@ fn auth_ack_counts_the_packages() {
     assert_eq!(depth(&mut w, &owner), 3);
     w.restart();
     assert_eq!(depth(&mut w, &owner), 3);
-    w.set_wall(EPOCH_MS + LIFE_MS);
+    w.set_wall(EPOCH + LIFE_MS);
     assert_eq!(depth(&mut w, &owner), 0);
 }
 
@@ -340,7 +341,7 @@ fn keys_budget_and_direction() {
     let fetch = keys_fetch(owner.public(), 1);
     assert_eq!(w.ask1(p, fetch.clone()), limited(Code::RateLimited, 60, 30));
     assert_eq!(w.stored(p, group(1), b"x"), 1);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.ask1(p, fetch.clone()), Got::NoBundles);
     // An unknown form, a fetch with a key of one byte, and a fetch without its fields.
     const KEYS: u8 = 22;
@@ -400,7 +401,7 @@ fn a_lapsed_device_publishes_nothing() {
     let joiner = Device::new(9);
     w.seat(&m, 1, &joiner);
     let j = w.login(&joiner, &[group(1)]);
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     assert_eq!(w.ask(j, keys_publish(&[b"late"])), []);
     assert_eq!(w.closed(j).unwrap().1, CloseReason::Evicted);
     assert_eq!(w.records_in(&ws, "packages").len(), 0);

@@ -2,6 +2,7 @@
 
 use super::nodes::map;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::id::{CallId, GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
@@ -112,7 +113,7 @@ impl EitherForm for World {
         };
         assert_eq!(
             (state.relay_time_ms, state.key_packages_remaining),
-            (self.now.wall_ms, 0)
+            (self.now.wall.as_ms(), 0)
         );
         let proof = MapFrame::Proof {
             device_key: device.public(),
@@ -157,12 +158,12 @@ fn pushes(got: &[Got]) -> Vec<(GroupId, u64)> {
 
 /// The number an envelope was acknowledged with, in either form; the map form says it with the envelope itself.
 #[track_caller]
-fn acked(got: &Got, group: GroupId, ct: &[u8], wall_ms: u64) -> u64 {
+fn acked(got: &Got, group: GroupId, ct: &[u8], wall: WallTime) -> u64 {
     let hash = envelope(group, ct).1;
     match got {
         Got::Ack(h, seq) if *h == hash => *seq,
         Got::Push(p) if p.hash == hash => {
-            assert_eq!((&p.ct[..], p.group, p.ts_ms), (ct, group, wall_ms));
+            assert_eq!((&p.ct[..], p.group, p.ts_ms), (ct, group, wall.as_ms()));
             p.seq
         }
         other => panic!("{other:?}"),
@@ -180,22 +181,22 @@ fn both_forms_share_a_log() {
         let other = w.login_in(other_form, &device, &[group(1)]);
         w.asked(other, other_form.sub(&[group(1)], 0));
         for n in 1..=3u8 {
-            w.set_wall(EPOCH_MS + u64::from(n));
+            w.set_wall(EPOCH + u64::from(n));
             let got = only(w.asked(c, form.send(group(1), &[n])));
-            assert_eq!(acked(&got, group(1), &[n], w.now.wall_ms), u64::from(n));
+            assert_eq!(acked(&got, group(1), &[n], w.now.wall), u64::from(n));
             let Got::Push(push) = only(w.heard(other)) else {
                 panic!()
             };
             assert_eq!(
                 (push.seq, push.ts_ms, push.ct),
-                (u64::from(n), w.now.wall_ms, vec![n])
+                (u64::from(n), w.now.wall.as_ms(), vec![n])
             );
         }
         // A duplicate, from either, is answered with the first's number and time, and delivered to nobody.
-        w.set_wall(EPOCH_MS + 60_000);
+        w.set_wall(EPOCH + 60_000);
         for (c, form) in [(c, form), (other, other_form)] {
             let got = only(w.asked(c, form.send(group(1), &[2])));
-            assert_eq!(acked(&got, group(1), &[2], EPOCH_MS + 2), 2);
+            assert_eq!(acked(&got, group(1), &[2], EPOCH + 2), 2);
         }
         assert_eq!(w.heard(other), []);
         // Replay.
@@ -493,19 +494,14 @@ fn empty_ct_in_both_forms() {
                 &only(w.asked(c, form.send(group(1), b"x"))),
                 group(1),
                 b"x",
-                EPOCH_MS
+                EPOCH
             ),
             1
         );
         w.restart_with(|c| c.allow_empty_ct = true);
         let c = w.login_in(form, &device, &[group(1)]);
         assert_eq!(
-            acked(
-                &only(w.asked(c, form.send(group(1), b""))),
-                group(1),
-                b"",
-                EPOCH_MS
-            ),
+            acked(&only(w.asked(c, form.send(group(1), b""))), group(1), b"", EPOCH),
             2
         );
     }
@@ -663,7 +659,7 @@ fn a_founder_in_the_map_form() {
             &only(w.asked(c, Form::Map.send(group(1), b"x"))),
             group(1),
             b"x",
-            EPOCH_MS
+            EPOCH
         ),
         1
     );
@@ -703,12 +699,12 @@ fn send_rows_in_both_forms() {
             assert_eq!(w.asked(c, message), [refused(code)], "{form:?}");
         }
         let got = only(w.asked(c, form.send(group(1), &large[..1_048_576])));
-        assert_eq!(acked(&got, group(1), &large[..1_048_576], EPOCH_MS), 1);
+        assert_eq!(acked(&got, group(1), &large[..1_048_576], EPOCH), 1);
         // The relay ignores the writer's `seq` and time.
         let got = only(w.asked(c, odd(&|e| (e.seq, e.ts_ms) = (77, 88))));
-        assert_eq!(acked(&got, group(1), b"hello", EPOCH_MS), 2);
+        assert_eq!(acked(&got, group(1), b"hello", EPOCH), 2);
         let got = only(w.asked(c, form.send(group(1), b"eighth")));
-        assert_eq!(acked(&got, group(1), b"eighth", EPOCH_MS), 3);
+        assert_eq!(acked(&got, group(1), b"eighth", EPOCH), 3);
         let got = only(w.asked(c, form.send(group(1), b"ninth")));
         assert_eq!(got.code(), Some(Code::RateLimited), "{form:?}");
     }

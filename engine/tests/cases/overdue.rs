@@ -1,5 +1,6 @@
 //! Counting the envelopes past the retention window costs what has changed since the last pass, however much is stored.
 
+use drover_common::time::WallTime;
 use drover_engine::weald::removal;
 use drover_test_host::weald::*;
 
@@ -11,13 +12,13 @@ struct Cost {
 
 /// Runs a pass at this time, checks its count, and returns what it has read of the log.
 #[track_caller]
-fn count_at(w: &mut World, wall_ms: u64, expected: usize) -> Cost {
+fn count_at(w: &mut World, wall: WallTime, expected: usize) -> Cost {
     let requests =
         |w: &World| w.store.calls(Kind::Read) + w.store.calls(Kind::ReadSeqs) + w.store.calls(Kind::Index);
     let requests_before = requests(w);
     let entries_before = w.store.index_entries();
 
-    w.set_wall(wall_ms);
+    w.set_wall(wall);
     assert_eq!(
         w.run_pass(Pass::Ordinary).retention_overdue.envelopes,
         expected as u64
@@ -43,13 +44,13 @@ fn a_pass_reads_no_more_of_a_store_ten_times_as_large() {
         // Five envelopes lie between two long stretches of history. `fill` stores only those that are new.
         let old = 70 * scale;
         for (at_ms, total) in [(0, old), (10, old + 5), (20, 2 * old)] {
-            w.set_wall(EPOCH_MS + at_ms);
+            w.set_wall(EPOCH + at_ms);
             w.fill(c, group(1), total);
         }
 
-        count_at(&mut w, EPOCH_MS + DAY_MS + 1, old);
-        assert_eq!(count_at(&mut w, EPOCH_MS + DAY_MS + 10, old), Cost::default());
-        count_at(&mut w, EPOCH_MS + DAY_MS + 11, old + 5)
+        count_at(&mut w, EPOCH + DAY_MS + 1, old);
+        assert_eq!(count_at(&mut w, EPOCH + DAY_MS + 10, old), Cost::default());
+        count_at(&mut w, EPOCH + DAY_MS + 11, old + 5)
     });
     assert_eq!(small, large);
 }
@@ -59,11 +60,11 @@ fn the_count_follows_a_clock_that_is_set_back_and_a_group_that_was_empty() {
     let mut w = world();
     let ws = w.found("ws:one", &[], &[group(1)]);
     let c = w.login(&ws.founder, &[group(1)]);
-    count_at(&mut w, EPOCH_MS, 0);
+    count_at(&mut w, EPOCH, 0);
 
     w.fill(c, group(1), 3);
-    count_at(&mut w, EPOCH_MS + DAY_MS + 1, 3);
-    count_at(&mut w, EPOCH_MS + DAY_MS, 0);
+    count_at(&mut w, EPOCH + DAY_MS + 1, 3);
+    count_at(&mut w, EPOCH + DAY_MS, 0);
 }
 
 #[test]
@@ -72,5 +73,5 @@ fn the_groups_of_a_deleted_workspace_are_not_read() {
     let ws = w.found("ws:one", &[], &[group(1), group(2)]);
     removal::remove(&*w.store.inner, &ws.minted.realm).unwrap();
     w.restart();
-    assert_eq!(count_at(&mut w, EPOCH_MS, 0), Cost::default());
+    assert_eq!(count_at(&mut w, EPOCH, 0), Cost::default());
 }

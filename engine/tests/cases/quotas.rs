@@ -1,6 +1,7 @@
 //! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/operating/hosting.md).
 
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_engine::core::Mail;
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::rows::Row;
@@ -109,10 +110,10 @@ impl Scene {
     /// Gives group 1 a retention chain and a policy that is due.
     fn allow_drops(&mut self) -> Chain {
         let chain = self.w.begin_chain(self.c, group(1), Device::new(50));
-        let due_s = self.w.now.wall_ms / 1000 + 8 * 86_400;
+        let due_s = self.w.now.wall.as_ms() / 1000 + 8 * 86_400;
         let terms = a_policy(group(1), 1, due_s, &[&self.ws.founder]);
         assert_eq!(self.ask(policy(&terms)), acked(terms.digest()));
-        self.w.set_wall(due_s * 1000);
+        self.w.set_wall(WallTime::from_ms(due_s * 1000));
         chain
     }
 }

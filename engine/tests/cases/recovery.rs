@@ -57,7 +57,7 @@ fn slow_claim_of_a_founder() {
     w.hold(Kind::Claim);
     w.say(c, access(&set.encode()));
     assert_eq!(w.waiting(Kind::Claim), 1);
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     w.release(Kind::Claim);
     assert_eq!(w.got(c), [refused(DENIED)]);
     assert_eq!(w.records(&m.realm), before);
@@ -178,7 +178,7 @@ fn a_second_rotation_reopens_a_probation() {
         .with(|s| s.authorizers.retain(|k| *k != device.public()))
         .by(&ws.founder);
     w.accept(admin, &mut ws, set);
-    w.set_wall(EPOCH_MS + DAY_MS);
+    w.set_wall(EPOCH + DAY_MS);
     let c = w.login(&ws.recovery.clone(), &[group(1)]);
     let set = rotation(&ws, &Device::new(22), &device, &[]).by(&ws.recovery);
     w.accept(c, &mut ws, set);
@@ -214,7 +214,7 @@ fn a_recovery_key_added_on_probation_cannot_rotate_at_once() {
     w.accept(c, &mut ws, set);
     ws.recovery = own.clone();
     for day in [0, 1] {
-        w.set_wall(EPOCH_MS + day * DAY_MS);
+        w.set_wall(EPOCH + day * DAY_MS);
         w.restart();
         let c = w.login(&own, &[group(1)]);
         let set = rotation(&ws, &Device::new(41), &Device::new(42), &[&Device::new(5)]).by(&own);

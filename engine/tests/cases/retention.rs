@@ -1,6 +1,7 @@
 //! The retention chain (docs/protocol/retention.md) and the freeze.
 
 use crate::cases::access::give_grant;
+use drover_common::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob::{Position, Request, Response};
@@ -22,7 +23,7 @@ fn key(n: u64) -> Device {
 }
 
 fn now_s(w: &World) -> u64 {
-    w.now.wall_ms / 1000
+    w.now.wall.as_ms() / 1000
 }
 
 fn frozen(digest: Hash) -> Got {
@@ -125,7 +126,7 @@ fn a_successor_follows_the_newest_control() {
                 "{wrong:?}"
             );
         }
-        assert!(takes(w, c, &w.now.mono_ms.to_be_bytes()));
+        assert!(takes(w, c, &w.now.mono.as_ms().to_be_bytes()));
         w.advance(1);
     };
     twice(&mut w);
@@ -709,7 +710,7 @@ fn payloads_that_do_not_decode_are_malformed() {
 #[test]
 fn chain_records_have_a_budget_of_their_own() {
     let (mut w, ws, c) = founded();
-    w.set_wall(EPOCH_MS / 60_000 * 60_000);
+    w.set_wall(WallTime::from_ms(EPOCH_MS / 60_000 * 60_000));
     let chain = w.begin_chain(c, group(1), key(1));
     let again = w.login(&ws.founder, &[group(1)]);
     let messages = [

@@ -151,7 +151,7 @@ fn relay_assigns_seq_and_time() {
     let (mut w, _, c) = founded(Config::default());
     let bytes = odd(|e| (e.seq, e.ts_ms) = (77, 88));
     let hash = Envelope::decode(&bytes).unwrap().hash;
-    w.set_wall(EPOCH_MS + 5);
+    w.set_wall(EPOCH + 5);
     assert_eq!(w.ask1(c, send_envelope(&bytes)), Got::Ack(hash, 1));
     let got = w.subscribe(c, group(1), 0);
     let Got::Push(push) = &got[1] else { panic!() };
@@ -377,9 +377,9 @@ fn device_frame_budget_outlives_connections() {
     let other = w.login(&Device::new(5), &[group(1)]);
     assert_eq!(w.stored(other, group(1), b"x"), 5);
     let minute = 60_000 - EPOCH_MS % 60_000;
-    w.set_wall(EPOCH_MS + minute - 1);
+    w.set_wall(EPOCH + minute - 1);
     assert_eq!(w.ask1(c, send(group(1), b"y")), limited(Code::RateLimited, 60, 5));
-    w.set_wall(EPOCH_MS + minute);
+    w.set_wall(EPOCH + minute);
     assert_eq!(w.stored(c, group(1), b"y"), 6, "an aligned minute");
 }
 
@@ -465,7 +465,7 @@ fn group_ingress_is_eight_mebibytes() {
     let other = w.login(&Device::new(5), &[group(1)]);
     assert_eq!(w.stored(other, group(1), b"theirs"), 3);
     assert_eq!(w.stored(c, group(2), b"elsewhere"), 1);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.stored(c, group(1), b"x"), 4);
 }
 
@@ -489,7 +489,7 @@ fn workspace_ingress_is_sixty_four_mebibytes() {
     let two = w.found_by("ws:two", &Device::new(3), &Device::new(4), &[], &[group(90)]);
     let d = w.login(&two.founder, &[group(90)]);
     w.stored(d, group(90), b"x");
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     w.stored(other, groups[8], b"x");
 }
 
@@ -533,13 +533,13 @@ fn backlog_is_thirty_two_mebibytes() {
 #[test]
 fn a_device_that_writes_alone_may_add_a_tenth_of_the_backlog_each_minute() {
     let (mut w, _, c) = founded(config(|c| c.group_backlog_bytes = Some(1000)));
-    w.set_wall(EPOCH_MS);
+    w.set_wall(EPOCH);
     w.stored(c, group(1), &[0; 1000]);
     let over = limited(Code::GroupIngressLimited, 5, 1000);
     for minute in 1..=20 {
-        w.set_wall(EPOCH_MS + u64::from(minute) * 60_000 - 1);
+        w.set_wall(EPOCH + u64::from(minute) * 60_000 - 1);
         assert_eq!(w.ask1(c, send(group(1), b"x")), over);
-        w.set_wall(EPOCH_MS + u64::from(minute) * 60_000);
+        w.set_wall(EPOCH + u64::from(minute) * 60_000);
         w.stored(c, group(1), &[minute; 100]);
     }
 }

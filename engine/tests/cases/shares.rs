@@ -1,5 +1,6 @@
 //! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/reference/limits.md).
 
+use drover_common::time::WallTime;
 use drover_engine::Config;
 use drover_engine::weald::tenant::Request;
 use drover_storage::RealmId;
@@ -382,9 +383,9 @@ fn a_workspace_that_stores_most_of_a_disk_can_store_the_checkpoint_of_a_drop() {
     let busy = n.busy_device();
     let w = &mut n.w;
     let chain = w.begin_chain(busy, group(1), Device::new(50));
-    let due_s = w.now.wall_ms / 1000 + 8 * 86_400;
+    let due_s = w.now.wall.as_ms() / 1000 + 8 * 86_400;
     w.ask1(busy, policy(&a_policy(group(1), 1, due_s, &[&n.busy.founder])));
-    w.set_wall(due_s * 1000);
+    w.set_wall(WallTime::from_ms(due_s * 1000));
     w.stored(busy, group(1), &ciphertext(0, 1_000_000));
     w.directory.set_disk_room(Some(1_000), None);
 

@@ -106,7 +106,7 @@ fn full_bytes_downgrade_too() {
     assert_eq!(w.metrics[0].subscriber_downgrades.get(), 1);
     w.read_again(slow);
     assert_eq!(w.got(slow).len(), 7);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     w.stored(writer, group(1), b"next");
     assert_eq!(w.got(slow)[0], downgrade(1));
 }
@@ -415,14 +415,14 @@ fn live_is_bounded_in_size_and_rate() {
     check(&mut w, c, 60);
     w.stored(c, group(1), b"durable");
     assert_eq!(w.got(reader).len(), 1);
-    w.set_wall(EPOCH_MS + 59_999);
+    w.set_wall(EPOCH + 59_999);
     assert_eq!(
         w.ask1(c, live(group(1), b"x")),
         limited(Code::RateLimited, 60, 60)
     );
-    w.set_wall(EPOCH_MS - 10_000);
+    w.set_wall(EPOCH - 10_000);
     assert_eq!(w.ask(c, live(group(1), b"x")), []);
-    w.set_wall(EPOCH_MS + 50_000);
+    w.set_wall(EPOCH + 50_000);
     assert_eq!(w.ask(c, live(group(1), b"x")), []);
     let other = w.login(&ws.founder, &[group(1)]);
     assert_eq!(w.ask(other, live(group(1), b"x")), [], "per connection");

@@ -206,7 +206,7 @@ fn sub_budget_is_three_hundred() {
         Got::Recon(..)
     ));
     assert_eq!(w.stored(c, group(1), b"x"), 1);
-    w.set_wall(EPOCH_MS - 1);
+    w.set_wall(EPOCH - 1);
     assert_eq!(w.ask(c, sub(group(1), 0)).len(), 2);
 }
 
@@ -458,7 +458,7 @@ fn recon_budget_is_six_hundred() {
         assert!(matches!(w.ask1(c, message.clone()), Got::Recon(..)));
     }
     assert_eq!(w.ask1(c, message.clone()), limited(Code::RateLimited, 60, 600));
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert!(matches!(w.ask1(c, message), Got::Recon(..)));
 }
 
@@ -716,7 +716,7 @@ fn handshake_budget_is_one_hundred_and_twenty() {
         limited(Code::RateLimited, 60, 120)
     );
     assert_eq!(w.store.appended_records(), 120);
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.stored_handshake(c, group(1), b"x"), 120);
 }
 

@@ -19,7 +19,7 @@ const RUN_MS: u64 = 100_000;
 fn sweep(store: &Memory, shards: Vec<Shard>) -> StoreUse {
     let mut host = Host::new(drover_test_host::Store::over(store.clone()), shards);
     host.advance(RUN_MS - 1);
-    assert!(host.next_wake_ms().is_some(), "the next sweep is scheduled");
+    assert!(host.next_wake().is_some(), "the next sweep is scheduled");
     host.store_use()[0]
 }
 

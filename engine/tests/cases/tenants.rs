@@ -235,7 +235,7 @@ fn totals_count_what_passes_and_are_saved_only_when_they_change() {
     assert_eq!((tenant.devices, tenant.connections, totals.envelopes), (2, 2, 1));
     assert_eq!(totals.bytes_in - before.bytes_in, 2 * message.len() as u64);
     assert!((1000..1200).contains(&totals.bytes_out), "{totals:?}");
-    assert_eq!(totals.last_active_ms, w.now.wall_ms);
+    assert_eq!(totals.last_active_ms, w.now.wall.as_ms());
 
     // A save that may have been stored is repeated, and counts nothing twice.
     w.store.fail_next(Kind::Commit, Fault::UnknownKept);
@@ -381,7 +381,7 @@ fn a_deletion_survives_crashes_and_leaves_only_its_group_ids_taken() {
     let register = Wake::Register {
         handle: [5; 16],
         categories: 1,
-        expires_at_ms: w.now.wall_ms + DAY_MS,
+        expires_at_ms: w.now.wall.as_ms() + DAY_MS,
     };
     assert!(matches!(
         w.ask1(c, frame(&Frame::Wake(register))),

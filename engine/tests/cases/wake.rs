@@ -87,7 +87,7 @@ fn founded(members: &[&Device]) -> (World, Workspace, C) {
 /// Registers the device, which then disconnects.
 #[track_caller]
 fn registered(w: &mut World, device: &Device, n: u8, categories: u8) {
-    let expires_at_ms = w.now.wall_ms + DAY_MS;
+    let expires_at_ms = w.now.wall.as_ms() + DAY_MS;
     let c = w.login(device, &[group(1)]);
     assert_eq!(
         w.ask1(c, register(n, categories, expires_at_ms)),
@@ -134,7 +134,7 @@ fn a_handle_is_held_once_in_the_whole_relay() {
             .find(|name| shards == 1 || shard(name) != shard("ws:one"))
             .expect("names differ in their shards");
         let two = w.found_by(&elsewhere, &Device::new(3), &Device::new(4), &[], &[group(2)]);
-        let at = w.now.wall_ms + DAY_MS;
+        let at = w.now.wall.as_ms() + DAY_MS;
         let a = w.login(&one.founder, &[group(1)]);
         assert_eq!(w.ask1(a, register(1, MESSAGE, at)), Got::Registered(at));
         assert_eq!(stored(&w, &one.minted.realm), [1]);
@@ -166,7 +166,7 @@ fn a_handle_is_held_once_in_the_whole_relay() {
 #[test]
 fn expiry_lies_ahead_but_not_too_far() {
     let (mut w, ws, c) = founded(&[]);
-    let now = w.now.wall_ms;
+    let now = w.now.wall.as_ms();
     let (month, slack) = (30 * DAY_MS, 5 * 60_000);
     let year_9999 = 253_370_764_800_000;
     for at in [now, now - 1, 0, now + month + slack + 1, year_9999, u64::MAX] {
@@ -186,7 +186,7 @@ fn five_registrations_in_an_hour() {
     let member = Device::new(5);
     let (mut w, ws, c) = founded(&[&member]);
     registered(&mut w, &member, 9, MESSAGE);
-    let at = w.now.wall_ms + DAY_MS;
+    let at = w.now.wall.as_ms() + DAY_MS;
     let limit = limited(Code::PushRegistrationRate, 3600, 5);
     // Registrations refused for their expiry do not count as attempts.
     for _ in 0..6 {
@@ -239,7 +239,7 @@ fn five_registrations_in_an_hour() {
 #[test]
 fn clear_and_query() {
     let (mut w, ws, c) = founded(&[]);
-    let at = w.now.wall_ms + DAY_MS;
+    let at = w.now.wall.as_ms() + DAY_MS;
     w.ask(c, register(1, MESSAGE, at));
     w.push(c, clear());
     w.push(c, clear());
@@ -298,7 +298,7 @@ fn clear_and_query() {
 fn an_unknown_outcome_is_read_back() {
     for (fault, kept) in [(Fault::UnknownKept, true), (Fault::UnknownLost, false)] {
         let (mut w, ws, c) = founded(&[]);
-        let at = w.now.wall_ms + DAY_MS;
+        let at = w.now.wall.as_ms() + DAY_MS;
         w.store.fail_next(Kind::Commit, fault);
         let got = w.ask(c, register(1, MESSAGE, at));
         assert_retry(&got[0], Code::PushBackpressure);
@@ -322,7 +322,7 @@ fn a_commit_wakes_although_its_workspace_was_dropped() {
         let other = w.login(&ws.recovery, &[group(1)]);
         w.hold(Kind::Append);
         w.say(c, send(group(1), b"x"));
-        let at = w.now.wall_ms + DAY_MS;
+        let at = w.now.wall.as_ms() + DAY_MS;
         w.store.fail_next(Kind::Commit, Fault::UnknownLost);
         let got = w.ask(other, register(2, CALL, at));
         assert_retry(&got[1], Code::Failover);
@@ -361,7 +361,7 @@ fn wake_is_for_ready_sessions_and_upward_forms() {
         );
         assert_eq!(w.closed(c), Some((CloseHow::Flush, CloseReason::Protocol)));
     }
-    for early in [query(), clear(), register(1, MESSAGE, w.now.wall_ms + 1)] {
+    for early in [query(), clear(), register(1, MESSAGE, w.now.wall.as_ms() + 1)] {
         let c = w.open();
         w.connect(c, 4, &[group(1)]);
         assert_eq!(w.ask1(c, early), refused(Code::MalformedHeader));
@@ -427,7 +427,7 @@ fn an_expired_registration_wakes_nobody() {
     let member = Device::new(5);
     let (mut w, _, c) = founded(&[&member]);
     let m = w.login(&member, &[group(1)]);
-    let at = w.now.wall_ms + 10_000;
+    let at = w.now.wall.as_ms() + 10_000;
     w.ask(m, register(1, MESSAGE, at));
     w.hang_up(m);
     w.advance(9_999);
@@ -478,7 +478,7 @@ fn a_removed_device_registers_nothing() {
     let without = ws.removing(&[&member]).by(&ws.founder);
     w.hold(Kind::Commit);
     w.say(c, access(&without.encode()));
-    let expires_at_ms = w.now.wall_ms + DAY_MS;
+    let expires_at_ms = w.now.wall.as_ms() + DAY_MS;
     w.say(m, register(1, MESSAGE, expires_at_ms));
     w.release(Kind::Commit);
     assert_eq!(w.closed(m), Some((CloseHow::Evict, CloseReason::Evicted)));
@@ -492,7 +492,7 @@ fn a_provisional_device_is_woken_once_it_is_in_the_set() {
     let guest = Device::new(7);
     let (mut w, mut ws, c) = founded(&[]);
     w.hang_up(c);
-    let expires_ms = w.now.wall_ms + DAY_MS;
+    let expires_ms = w.now.wall.as_ms() + DAY_MS;
     give_grant(&mut w, &ws, &guest, expires_ms, None);
     registered(&mut w, &guest, 1, MESSAGE);
     let c = w.login(&ws.founder, &[group(1)]);
@@ -591,7 +591,7 @@ fn read_only_still_registers() {
     let (mut w, ws, _) = founded(&[]);
     w.restart_with(|config| config.read_only = true);
     let c = w.login(&ws.founder, &[group(1)]);
-    let at = w.now.wall_ms + DAY_MS;
+    let at = w.now.wall.as_ms() + DAY_MS;
     assert_eq!(w.ask1(c, register(1, MESSAGE, at)), Got::Registered(at));
     assert_eq!(w.ask1(c, clear()), Got::Cleared);
 }
@@ -638,9 +638,9 @@ fn handles_stay_out_of_logs_and_answers() {
         registered(&mut w, &member, 0xab, 7);
         w.store.fail_next(Kind::Commit, Fault::UnknownLost);
         let m = w.login(&member, &[group(1)]);
-        w.ask(m, register(0xcd, 7, w.now.wall_ms + 1));
+        w.ask(m, register(0xcd, 7, w.now.wall.as_ms() + 1));
         let c = w.login(&Device::new(1), &[group(1)]);
-        w.ask(c, register(0xab, 7, w.now.wall_ms + 1));
+        w.ask(c, register(0xab, 7, w.now.wall.as_ms() + 1));
         w.store.fail_next(Kind::Append, Fault::NotCommitted);
         w.ask(c, send(group(1), b"x"));
         w.stored(c, group(1), b"y");

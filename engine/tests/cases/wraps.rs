@@ -62,7 +62,7 @@ fn an_epoch_only_advances() {
         assert_eq!(w.ask1(c, wrap(group(1), epoch, 1, ct)), not_newer(4));
     }
     assert_eq!(entries(&w, &ws), [(1, entry(4, b"four", None))]);
-    w.set_wall(EPOCH_MS + 5);
+    w.set_wall(EPOCH + 5);
     assert_eq!(w.ask1(c, wrap(group(1), 9, 1, b"nine")), wrapped(1));
     let end = EPOCH_MS + 5 + 30 * DAY_MS;
     let after = || [(1, entry(9, b"nine", Some((4, b"four", end))))];
@@ -86,7 +86,7 @@ fn an_epoch_only_advances() {
 fn the_prior_value_is_one_deep() {
     let (mut w, ws, c) = founded();
     for epoch in 1..=3u64 {
-        w.set_wall(EPOCH_MS + epoch);
+        w.set_wall(EPOCH + epoch);
         assert_eq!(w.ask1(c, wrap(group(1), epoch, 1, &[epoch as u8])), wrapped(1));
     }
     let end = EPOCH_MS + 3 + 30 * DAY_MS;
@@ -261,7 +261,7 @@ fn wrap_budget_is_thirty() {
         w.ask1(c, wrap(group(1), 99, 1, b"x")),
         limited(Code::RateLimited, 60, 30)
     );
-    w.set_wall(EPOCH_MS + 60_000);
+    w.set_wall(EPOCH + 60_000);
     assert_eq!(w.ask1(c, wrap(group(1), 99, 1, b"x")), wrapped(1));
     w.restart_with(|c| c.read_only = true);
     let c = w.login(&ws.founder, &[group(1)]);
@@ -282,7 +282,7 @@ fn a_lapsed_device_wraps_nothing() {
     w.seat(&m, 1, &joiner);
     let j = w.login(&joiner, &[group(1)]);
     assert_eq!(w.ask1(j, wrap(group(1), 1, 1, b"x")), wrapped(1));
-    w.set_wall(EPOCH_MS + 600_000);
+    w.set_wall(EPOCH + 600_000);
     assert_eq!(w.ask(j, wrap(group(1), 2, 1, b"late")), []);
     assert_eq!(w.closed(j).unwrap().1, CloseReason::Evicted);
     assert_eq!(entries(&w, &ws), [(1, entry(1, b"x", None))]);

@@ -9,6 +9,7 @@
 
 use super::QueuedFrame;
 use crate::frame::{VideoId, VideoPiece};
+use drover_common::time::MonoTime;
 use drover_wire::weald::video::Mark;
 use std::collections::VecDeque;
 
@@ -32,7 +33,7 @@ struct Queue {
 #[derive(Debug)]
 struct Broken {
     video: VideoId,
-    until_ms: u64,
+    until: MonoTime,
 }
 
 /// The queues of a recipient's videos.
@@ -66,21 +67,21 @@ impl Videos {
     }
 
     /// If `piece` begins a group and its video is behind, drops the frames before it. Returns their number.
-    pub(super) fn skip_if_behind(&mut self, piece: VideoPiece, now_ms: u64) -> usize {
+    pub(super) fn skip_if_behind(&mut self, piece: VideoPiece, now: MonoTime) -> usize {
         if piece.mark != Mark::KeyFrame {
             return 0;
         }
         self.broken.retain(|broken| broken.video != piece.video);
 
         match self.place_of(piece.video) {
-            Some(place) if self.waited_ms(place, now_ms) >= BEHIND_MS => self.remove(place),
+            Some(place) if self.waited_ms(place, now) >= BEHIND_MS => self.remove(place),
             _ => 0,
         }
     }
 
     /// Whether `piece` belongs to a group of which earlier frames were given up.
-    pub(super) fn is_skipping(&self, piece: VideoPiece, now_ms: u64) -> bool {
-        let is_its = |broken: &Broken| broken.video == piece.video && now_ms < broken.until_ms;
+    pub(super) fn is_skipping(&self, piece: VideoPiece, now: MonoTime) -> bool {
+        let is_its = |broken: &Broken| broken.video == piece.video && now < broken.until;
         piece.mark != Mark::KeyFrame && self.broken.iter().any(is_its)
     }
 
@@ -139,30 +140,30 @@ impl Videos {
     }
 
     /// Gives up the videos that have waited in vain for a key frame. Returns the number of their frames.
-    pub(super) fn expire(&mut self, now_ms: u64) -> usize {
+    pub(super) fn expire(&mut self, now: MonoTime) -> usize {
         let mut shed = 0;
         for place in (0..self.queues.len()).rev() {
-            if self.waited_ms(place, now_ms) > KEY_FRAME_WAIT_MS {
-                shed += self.give_up(place, now_ms);
+            if self.waited_ms(place, now) > KEY_FRAME_WAIT_MS {
+                shed += self.give_up(place, now);
             }
         }
         shed
     }
 
     /// Gives up the video with the most frames, and returns their number.
-    pub(super) fn give_up_longest(&mut self, now_ms: u64) -> usize {
+    pub(super) fn give_up_longest(&mut self, now: MonoTime) -> usize {
         let longest = (0..self.queues.len()).max_by_key(|place| self.queues[*place].frames.len());
-        longest.map_or(0, |place| self.give_up(place, now_ms))
+        longest.map_or(0, |place| self.give_up(place, now))
     }
 
     /// Drops a video's frames now, and its further ones up to its next key frame. Returns how many were waiting.
-    fn give_up(&mut self, place: usize, now_ms: u64) -> usize {
+    fn give_up(&mut self, place: usize, now: MonoTime) -> usize {
         if self.broken.len() == VIDEOS_MAX {
             self.broken.pop_front();
         }
         self.broken.push_back(Broken {
             video: self.queues[place].video,
-            until_ms: now_ms + KEY_FRAME_WAIT_MS,
+            until: now + KEY_FRAME_WAIT_MS,
         });
         self.remove(place)
     }
@@ -178,14 +179,14 @@ impl Videos {
 
     /// How long the oldest frame of all has waited.
     #[inline]
-    pub(super) fn longest_wait_ms(&self, now_ms: u64) -> u64 {
-        let waits_ms = (0..self.queues.len()).map(|place| self.waited_ms(place, now_ms));
+    pub(super) fn longest_wait_ms(&self, now: MonoTime) -> u64 {
+        let waits_ms = (0..self.queues.len()).map(|place| self.waited_ms(place, now));
         waits_ms.max().unwrap_or(0)
     }
 
     /// How long the oldest frame of a queue has waited.
-    fn waited_ms(&self, place: usize, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.queues[place].frames[0].queued_ms)
+    fn waited_ms(&self, place: usize, now: MonoTime) -> u64 {
+        now.ms_since(self.queues[place].frames[0].queued_at)
     }
 }
 
@@ -247,7 +248,7 @@ mod tests {
     fn lab(frames: impl IntoIterator<Item = Bytes>) -> Lane {
         let mut lane = Lane::new(LaneLimit::Lab);
         for frame in frames {
-            assert_eq!(lane.push(0, frame), Drops::NONE);
+            assert_eq!(lane.push(MonoTime::ZERO, frame), Drops::NONE);
         }
         lane
     }
@@ -274,20 +275,23 @@ mod tests {
     fn outside_the_lab_the_mark_means_nothing() {
         let mut lane = Lane::default();
         for frame in [key(1, 10), voice(1)] {
-            lane.push(0, frame);
+            lane.push(MonoTime::ZERO, frame);
         }
         assert_eq!(waiting(&lane), [10, 1]);
-        assert_eq!(lane.expire(201), Drops::of(Reason::TooOld, 2));
+        assert_eq!(lane.expire(MonoTime::from_ms(201)), Drops::of(Reason::TooOld, 2));
     }
 
     #[test]
     fn only_a_video_that_is_behind_skips_and_only_to_a_key_frame() {
         let mut lane = lab([key(1, 10), key(2, 20)]);
-        assert_eq!(lane.push(BEHIND_MS - 1, key(1, 11)), Drops::NONE);
-        assert_eq!(lane.push(5000, piece(1, 12)), Drops::NONE);
-        assert_eq!(lane.expire(5000), Drops::NONE);
+        assert_eq!(
+            lane.push(MonoTime::from_ms(BEHIND_MS - 1), key(1, 11)),
+            Drops::NONE
+        );
+        assert_eq!(lane.push(MonoTime::from_ms(5000), piece(1, 12)), Drops::NONE);
+        assert_eq!(lane.expire(MonoTime::from_ms(5000)), Drops::NONE);
 
-        assert_eq!(lane.push(5000, key(1, 13)), skipped(3));
+        assert_eq!(lane.push(MonoTime::from_ms(5000), key(1, 13)), skipped(3));
         assert_eq!(waiting(&lane), [20, 13]);
     }
 
@@ -295,8 +299,8 @@ mod tests {
     fn a_partly_written_frame_is_finished_before_voice_and_a_skip() {
         let mut lane = lab([key(1, 10), piece(1, 11)]);
         lane.advance(5);
-        lane.push(1000, voice(1));
-        assert_eq!(lane.push(1000, key(1, 12)), skipped(1));
+        lane.push(MonoTime::from_ms(1000), voice(1));
+        assert_eq!(lane.push(MonoTime::from_ms(1000), key(1, 12)), skipped(1));
 
         assert_eq!(waiting(&lane), [10, 1, 12]);
         assert_eq!(lane.pieces().next(), Some(&key(1, 10)[5..]));
@@ -319,12 +323,12 @@ mod tests {
     #[test]
     fn a_video_without_key_frames_is_given_up_and_later_goes_on() {
         let mut lane = lab([key(1, 10)]);
-        let given_up_ms = KEY_FRAME_WAIT_MS + 1;
-        assert_eq!(lane.expire(given_up_ms), Drops::of(Reason::TooOld, 1));
-        assert_eq!(lane.push(given_up_ms, piece(1, 11)), skipped(1));
+        let given_up_at = MonoTime::from_ms(KEY_FRAME_WAIT_MS + 1);
+        assert_eq!(lane.expire(given_up_at), Drops::of(Reason::TooOld, 1));
+        assert_eq!(lane.push(given_up_at, piece(1, 11)), skipped(1));
 
         assert_eq!(
-            lane.push(given_up_ms + KEY_FRAME_WAIT_MS, piece(1, 12)),
+            lane.push(given_up_at + KEY_FRAME_WAIT_MS, piece(1, 12)),
             Drops::NONE
         );
         assert_eq!(waiting(&lane), [12]);
@@ -333,25 +337,25 @@ mod tests {
     #[test]
     fn a_full_lane_gives_up_its_longest_video_until_the_next_key_frame() {
         let mut lane = lab([voice(1), key(2, 20), key(1, 10)]);
-        while lane.push(0, piece(1, 11)) == Drops::NONE {}
-        assert_eq!(lane.push(0, piece(1, 12)), skipped(1));
+        while lane.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
+        assert_eq!(lane.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
         assert_eq!(waiting(&lane), [1, 20]);
 
-        lane.push(0, key(1, 13));
-        lane.push(0, piece(1, 14));
+        lane.push(MonoTime::ZERO, key(1, 13));
+        lane.push(MonoTime::ZERO, piece(1, 14));
         assert_eq!(waiting(&lane), [1, 20, 13, 14]);
     }
 
     #[test]
     fn a_piece_that_is_skipped_evicts_no_other_video() {
         let mut lane = lab([key(1, 10)]);
-        while lane.push(0, piece(1, 11)) == Drops::NONE {}
+        while lane.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
 
         let fitting = LANE_BYTES_MAX / (size_of::<QueuedFrame>() + key(2, 20).len());
         for _ in 0..fitting {
-            assert_eq!(lane.push(0, key(2, 20)), Drops::NONE);
+            assert_eq!(lane.push(MonoTime::ZERO, key(2, 20)), Drops::NONE);
         }
-        assert_eq!(lane.push(0, piece(1, 12)), skipped(1));
+        assert_eq!(lane.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
         assert_eq!(lane.len(), fitting);
     }
 
@@ -359,7 +363,7 @@ mod tests {
     fn thousands_of_streams_stay_within_the_bounds() {
         let mut lane = lab([]);
         for stream in 0..20_000 {
-            lane.push(0, key(stream, 0));
+            lane.push(MonoTime::ZERO, key(stream, 0));
             assert!(lane.videos.queues.len() <= VIDEOS_MAX && lane.videos.broken.len() <= VIDEOS_MAX);
             assert!(lane.cost + lane.videos.cost <= LANE_BYTES_MAX);
         }

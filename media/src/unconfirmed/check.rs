@@ -12,6 +12,7 @@
 //!
 //! Only the first row shows that sending less makes later frames younger.
 
+use drover_common::time::MonoTime;
 use std::ops::Range;
 
 /// An answer is late if it takes this much longer than the path's round trip.
@@ -85,13 +86,13 @@ enum Step {
     Idle,
     /// The first ping is due.
     Starting,
-    /// The first ping was sent at `since_ms`, and nothing else is sent.
-    Pausing { since_ms: u64 },
-    /// The second ping was sent at `at_ms`. The pause lasts until a later millisecond, because a ping that shared a
+    /// The first ping was sent at `since`, and nothing else is sent.
+    Pausing { since: MonoTime },
+    /// The second ping was sent at `at`. The pause lasts until a later millisecond, because a ping that shared a
     /// packet with the burst would be delayed by it.
-    Ending { at_ms: u64 },
-    /// The held frames may leave since `since_ms`.
-    Bursting { since_ms: u64 },
+    Ending { at: MonoTime },
+    /// The held frames may leave since `since`.
+    Bursting { since: MonoTime },
 }
 
 /// Decides when a sender checks, leads it through each check, and draws the conclusion from the answers.
@@ -99,10 +100,10 @@ enum Step {
 pub(super) struct Checks {
     step: Step,
     /// No check starts before this time.
-    next_ms: u64,
+    next_at: MonoTime,
     /// How long the latest answer took, and when it came.
     delay_ms: u64,
-    answered_ms: u64,
+    answered_at: MonoTime,
     /// How many answers in a row have each taken longer than the one before. A check's second ping is left out.
     rises: u64,
     /// The same for rises that are [steep](STEEP_PERCENT).
@@ -114,11 +115,11 @@ pub(super) struct Checks {
     /// How many checks in a row have found no queue of the sender's own.
     clear_checks: u64,
     /// Until this time, one check that finds such a queue is enough.
-    suspected_until_ms: u64,
+    suspected_until: MonoTime,
     /// Until this time, a recent check [speaks against](DOUBTED_MS) such a queue.
-    doubted_until_ms: u64,
+    doubted_until: MonoTime,
     /// The latest stretch of time in which the transport has not taken all frames.
-    shedding_ms: Range<u64>,
+    shedding: Range<MonoTime>,
 }
 
 /// Follows the shortest delay of the pings in each [span](SPAN_MS).
@@ -133,8 +134,8 @@ struct Floors {
 }
 
 impl Floors {
-    fn add(&mut self, pinged_ms: u64, taken_ms: u64) {
-        let span = pinged_ms / SPAN_MS;
+    fn add(&mut self, pinged_at: MonoTime, taken_ms: u64) {
+        let span = pinged_at.as_ms() / SPAN_MS;
         if span == self.span {
             self.current_ms = self.current_ms.min(taken_ms);
             return;
@@ -168,10 +169,10 @@ pub(super) enum Finding {
 impl Checks {
     /// When the pause next needs the sender to act. `None` outside the pause.
     #[inline]
-    pub(super) fn pause_due_ms(&self) -> Option<u64> {
+    pub(super) fn pause_due_at(&self) -> Option<MonoTime> {
         match self.step {
-            Step::Pausing { since_ms } => Some(since_ms + PAUSE_MS),
-            Step::Ending { at_ms } => Some(at_ms + 1),
+            Step::Pausing { since } => Some(since + PAUSE_MS),
+            Step::Ending { at } => Some(at + 1),
             _ => None,
         }
     }
@@ -183,11 +184,11 @@ impl Checks {
     }
 
     /// Starts a check if the latest answer was late. Called while the next answer is late too.
-    pub(super) fn start_if_late(&mut self, round_trip_ms: u64, now_ms: u64) {
+    pub(super) fn start_if_late(&mut self, round_trip_ms: u64, now: MonoTime) {
         let stays_late = self.delay_ms > round_trip_ms + LATE_MS;
-        if stays_late && !self.is_running() && now_ms >= self.next_ms.max(self.answered_ms + TOGETHER_MS) {
+        if stays_late && !self.is_running() && now >= self.next_at.max(self.answered_at + TOGETHER_MS) {
             self.step = Step::Starting;
-            self.next_ms = now_ms + OVERLAP_MS;
+            self.next_at = now + OVERLAP_MS;
         }
     }
 
@@ -197,50 +198,50 @@ impl Checks {
     }
 
     /// Notes that the path is known to be too narrow.
-    pub(super) fn note_narrow(&mut self, now_ms: u64) {
-        self.suspected_until_ms = now_ms + REMEMBERED_MS;
+    pub(super) fn note_narrow(&mut self, now: MonoTime) {
+        self.suspected_until = now + REMEMBERED_MS;
     }
 
     /// Notes that a frame was dropped because the transport did not take it in time.
-    pub(super) fn note_shed(&mut self, now_ms: u64) {
-        if now_ms >= self.shedding_ms.end {
-            self.shedding_ms.start = now_ms;
+    pub(super) fn note_shed(&mut self, now: MonoTime) {
+        if now >= self.shedding.end {
+            self.shedding.start = now;
         }
-        self.shedding_ms.end = now_ms + SHEDDING_GAP_MS;
+        self.shedding.end = now + SHEDDING_GAP_MS;
     }
 
     /// Whether frames have been dropped for [`SHEDDING_MS`], during which an earlier answer has come on its own. After
     /// an outage none has.
-    fn sheds_between_answers(&self, now_ms: u64) -> bool {
-        let Range { start, end } = self.shedding_ms;
-        let is_shedding = now_ms < end && start + SHEDDING_MS + SHEDDING_GAP_MS <= end;
-        is_shedding && start < self.answered_ms && self.answered_ms + TOGETHER_MS <= now_ms
+    fn sheds_between_answers(&self, now: MonoTime) -> bool {
+        let Range { start, end } = self.shedding;
+        let is_shedding = now < end && start + SHEDDING_MS + SHEDDING_GAP_MS <= end;
+        is_shedding && start < self.answered_at && self.answered_at + TOGETHER_MS <= now
     }
 
     /// Ends the pause when its time has come.
-    pub(super) fn advance(&mut self, now_ms: u64) {
+    pub(super) fn advance(&mut self, now: MonoTime) {
         match self.step {
-            Step::Pausing { since_ms } if now_ms > since_ms + PAUSE_MS_MAX => self.stop(),
-            Step::Ending { at_ms } if now_ms > at_ms => self.step = Step::Bursting { since_ms: now_ms },
+            Step::Pausing { since } if now > since + PAUSE_MS_MAX => self.stop(),
+            Step::Ending { at } if now > at => self.step = Step::Bursting { since: now },
             _ => {}
         }
     }
 
     /// Whether the running check's next ping is due.
-    pub(super) fn wants_ping(&self, now_ms: u64) -> bool {
+    pub(super) fn wants_ping(&self, now: MonoTime) -> bool {
         match self.step {
             Step::Starting => true,
-            Step::Pausing { since_ms } => now_ms >= since_ms + PAUSE_MS,
-            Step::Bursting { since_ms } => now_ms >= since_ms + BURST_MS,
+            Step::Pausing { since } => now >= since + PAUSE_MS,
+            Step::Bursting { since } => now >= since + BURST_MS,
             Step::Idle | Step::Ending { .. } => false,
         }
     }
 
     /// Records that a ping is being sent, and returns its part in a check if it has one.
-    pub(super) fn pinged(&mut self, now_ms: u64) -> Option<Mark> {
+    pub(super) fn pinged(&mut self, now: MonoTime) -> Option<Mark> {
         let (mark, next) = match self.step {
-            Step::Starting => (Mark::BeforePause, Step::Pausing { since_ms: now_ms }),
-            Step::Pausing { .. } => (Mark::AfterPause, Step::Ending { at_ms: now_ms }),
+            Step::Starting => (Mark::BeforePause, Step::Pausing { since: now }),
+            Step::Pausing { .. } => (Mark::AfterPause, Step::Ending { at: now }),
             Step::Bursting { .. } => (Mark::AfterBurst, Step::Idle),
             Step::Idle | Step::Ending { .. } => return None,
         };
@@ -254,16 +255,16 @@ impl Checks {
         mark: Option<Mark>,
         taken_ms: u64,
         round_trip_ms: u64,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Option<Finding> {
         let stays_late = self.delay_ms.min(taken_ms) > round_trip_ms + LATE_MS;
-        let is_overflowing = stays_late && self.sheds_between_answers(now_ms);
+        let is_overflowing = stays_late && self.sheds_between_answers(now);
         if mark != Some(Mark::AfterPause) {
-            self.count_rise(taken_ms, now_ms);
+            self.count_rise(taken_ms, now);
         }
         self.delay_ms = taken_ms;
-        self.answered_ms = now_ms;
-        self.floors.add(now_ms - taken_ms, taken_ms);
+        self.answered_at = now;
+        self.floors.add(now - taken_ms, taken_ms);
 
         let is_hopeless = self.grows_beyond(HOPELESS_MS.max(round_trip_ms + RUNAWAY_MS));
         let is_steep = self.steep_rises >= STEEP_RISES_MIN && taken_ms > round_trip_ms + STEEP_DELAY_MS;
@@ -274,7 +275,7 @@ impl Checks {
         match mark? {
             Mark::BeforePause => self.before_pause_ms = taken_ms,
             Mark::AfterPause => self.after_pause_ms = taken_ms,
-            Mark::AfterBurst => return self.conclude(round_trip_ms, now_ms),
+            Mark::AfterBurst => return self.conclude(round_trip_ms, now),
         }
         None
     }
@@ -285,8 +286,8 @@ impl Checks {
     }
 
     /// Compares an answer with the one before.
-    fn count_rise(&mut self, taken_ms: u64, now_ms: u64) {
-        let answer_gap_ms = now_ms.saturating_sub(self.answered_ms);
+    fn count_rise(&mut self, taken_ms: u64, now: MonoTime) {
+        let answer_gap_ms = now.ms_since(self.answered_at);
         let ping_gap_ms = (answer_gap_ms + self.delay_ms).saturating_sub(taken_ms);
         let is_steep = answer_gap_ms * 100 > ping_gap_ms * STEEP_PERCENT;
 
@@ -299,22 +300,22 @@ impl Checks {
     }
 
     /// Judges a check whose last answer has just come.
-    fn conclude(&mut self, round_trip_ms: u64, now_ms: u64) -> Option<Finding> {
+    fn conclude(&mut self, round_trip_ms: u64, now: MonoTime) -> Option<Finding> {
         let fall_ms = self.before_pause_ms.saturating_sub(self.after_pause_ms);
         let rise_ms = self.delay_ms.saturating_sub(self.after_pause_ms);
         if fall_ms < FALL_MS_MIN || !RISE_MS.contains(&rise_ms) {
             self.clear_checks = (self.clear_checks + 1) % CLEAR_CHECKS_MAX;
-            self.next_ms = now_ms + RECHECK_MS;
-            self.doubted_until_ms = now_ms + DOUBTED_MS;
+            self.next_at = now + RECHECK_MS;
+            self.doubted_until = now + DOUBTED_MS;
             return (self.clear_checks == 0).then_some(Finding::LongerPath);
         }
 
         let is_runaway = self.rises >= RISES_MIN && self.delay_ms > round_trip_ms + RUNAWAY_MS;
         let is_growing = is_runaway || self.floors.creep_beyond(CREEPING_MS);
-        let is_certain = (is_growing && now_ms >= self.doubted_until_ms) || now_ms < self.suspected_until_ms;
-        self.suspected_until_ms = now_ms + SUSPECTED_MS;
+        let is_certain = (is_growing && now >= self.doubted_until) || now < self.suspected_until;
+        self.suspected_until = now + SUSPECTED_MS;
         self.clear_checks = 0;
-        self.next_ms = now_ms;
+        self.next_at = now;
         is_certain.then_some(Finding::OwnQueue)
     }
 }

@@ -1,6 +1,7 @@
 //! Calls in virtual time, over a path whose queue has no end.
 
 use super::*;
+use drover_common::time::MonoTime;
 use std::ops::Range;
 
 const FRAME_BYTES: u64 = 200;
@@ -8,6 +9,11 @@ const FRAME_BYTES: u64 = 200;
 const FRAME_GAP_MS: u64 = 5;
 const CALL_BYTES_PER_MS: u64 = FRAME_BYTES / FRAME_GAP_MS;
 const WIDE: u64 = 250;
+
+/// The point that lies `ms` after the start of a test's call.
+fn at(ms: u64) -> MonoTime {
+    MonoTime::from_ms(ms)
+}
 
 /// A path at one moment.
 #[derive(Clone, Copy)]
@@ -63,16 +69,16 @@ fn call(path_at: impl Fn(u64) -> Path) -> Outcome {
         let path = path_at(now_ms);
         empty_at_us = empty_at_us.max(now_ms * 1000);
         while let Some((_, number)) = answers.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
-            unconfirmed.answer_number(number, now_ms);
+            unconfirmed.answer_number(number, at(now_ms));
         }
 
-        unconfirmed.note_media(now_ms);
-        unconfirmed.advance(now_ms);
-        if unconfirmed.wants_ping(now_ms) {
+        unconfirmed.note_media(at(now_ms));
+        unconfirmed.advance(at(now_ms));
+        if unconfirmed.wants_ping(at(now_ms)) {
             if path.answers {
                 answers.push_back((empty_at_us / 1000 + path.round_trip_ms, unconfirmed.next_number()));
             }
-            unconfirmed.pinged(0, now_ms);
+            unconfirmed.pinged(0, at(now_ms));
             outcome.pings += 1;
         }
 
@@ -141,18 +147,18 @@ fn a_path_that_becomes_longer_is_not_taken_for_a_narrow_one() {
 fn a_retransmission_does_not_collapse_the_window() {
     let mut unconfirmed = Unconfirmed {
         state: State::Windowed {
-            until_ms: WINDOW_FOR_MS,
-            full_ms: 0,
+            until: at(WINDOW_FOR_MS),
+            full_at: at(0),
         },
         round_trip_ms: Some(40),
         window_bytes: 5000,
         ..Unconfirmed::default()
     };
-    unconfirmed.note_media(0);
+    unconfirmed.note_media(at(0));
     unconfirmed.sent(1000);
-    unconfirmed.pinged(0, 0);
+    unconfirmed.pinged(0, at(0));
 
-    unconfirmed.answer_number(0, 400);
+    unconfirmed.answer_number(0, at(400));
     unconfirmed.sent(4000);
     assert!(!unconfirmed.is_holding());
 }
@@ -181,32 +187,32 @@ fn a_peer_that_stops_answering_is_waited_for_only_once() {
 /// A sender in a call whose second ping, sent at 500 ms, is unanswered at `now_ms`.
 fn unanswered(now_ms: u64) -> Unconfirmed {
     let mut unconfirmed = Unconfirmed::default();
-    unconfirmed.pinged(0, 0);
-    unconfirmed.answer_number(0, 40);
+    unconfirmed.pinged(0, at(0));
+    unconfirmed.answer_number(0, at(40));
     unconfirmed.sent(10_000);
-    unconfirmed.pinged(0, 500);
-    unconfirmed.note_media(now_ms);
+    unconfirmed.pinged(0, at(500));
+    unconfirmed.note_media(at(now_ms));
     unconfirmed
 }
 
 #[test]
 fn the_limit_ends_with_the_call_and_an_unknown_answer_does_not_lift_it() {
     let mut unconfirmed = unanswered(5000);
-    unconfirmed.answer_number(0, 5000);
-    unconfirmed.answer_number(2, 5000);
-    unconfirmed.advance(5000);
+    unconfirmed.answer_number(0, at(5000));
+    unconfirmed.answer_number(2, at(5000));
+    unconfirmed.advance(at(5000));
     assert!(unconfirmed.is_holding());
 
-    unconfirmed.advance(5000 + QUIET_MS);
-    assert!(!unconfirmed.is_holding() && !unconfirmed.wants_ping(5000 + QUIET_MS));
+    unconfirmed.advance(at(5000 + QUIET_MS));
+    assert!(!unconfirmed.is_holding() && !unconfirmed.wants_ping(at(5000 + QUIET_MS)));
 }
 
 #[test]
 fn answers_may_wait_behind_a_message_of_any_length() {
     for now_ms in (1000..30_000).step_by(500) {
         let mut unconfirmed = unanswered(now_ms);
-        unconfirmed.heard(now_ms - 100);
-        unconfirmed.advance(now_ms);
+        unconfirmed.heard(at(now_ms - 100));
+        unconfirmed.advance(at(now_ms));
         assert!(!unconfirmed.is_holding(), "at {now_ms} ms");
     }
 }
@@ -218,13 +224,13 @@ fn is_found_narrow(shedding_ms: Range<u64>) -> bool {
     let mut answers_ms = VecDeque::new();
     (0..10_000).step_by(20).any(|now_ms| {
         while answers_ms.pop_front_if(|at_ms| *at_ms <= now_ms).is_some() {
-            unconfirmed.answer_oldest(now_ms);
+            unconfirmed.answer_oldest(at(now_ms));
         }
-        unconfirmed.note_media(now_ms);
-        unconfirmed.note_shed(usize::from(shedding_ms.contains(&now_ms)), now_ms);
-        unconfirmed.advance(now_ms);
-        if unconfirmed.wants_ping(now_ms) {
-            unconfirmed.pinged(0, now_ms);
+        unconfirmed.note_media(at(now_ms));
+        unconfirmed.note_shed(usize::from(shedding_ms.contains(&now_ms)), at(now_ms));
+        unconfirmed.advance(at(now_ms));
+        if unconfirmed.wants_ping(at(now_ms)) {
+            unconfirmed.pinged(0, at(now_ms));
             answers_ms.push_back(now_ms + if now_ms < 5_000 { 40 } else { 1_040 });
         }
         unconfirmed.sent(FRAME_BYTES as usize);

@@ -1,6 +1,7 @@
 //! A call in virtual time, whose sender follows [`Unconfirmed`] as the relay or a client library does.
 
 use crate::way::{HEADER_BYTES, Shape, Way};
+use drover_common::time::MonoTime;
 use drover_media::Unconfirmed;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use std::collections::VecDeque;
@@ -109,6 +110,7 @@ impl Call {
 
         // The call goes on for a second, so that no frame that counts is still waiting at the end.
         for now_ms in 0..self.length_ms + 1000 {
+            let now = MonoTime::from_ms(now_ms);
             there.carry_file(now_ms);
             back.carry_file(now_ms);
             while ping_arrivals_ms.pop_front_if(|at_ms| *at_ms <= now_ms).is_some() {
@@ -119,7 +121,7 @@ impl Call {
                 .get(answered)
                 .is_some_and(|at_ms| *at_ms <= now_ms)
             {
-                unconfirmed.answer_oldest(now_ms);
+                unconfirmed.answer_oldest(now);
                 answered += 1;
             }
             outcome.paused_ms += u64::from(unconfirmed.is_pausing());
@@ -127,16 +129,16 @@ impl Call {
             let has_new_frame = now_ms.is_multiple_of(outcome.frame_gap_ms);
             if has_new_frame {
                 waiting_ms.push_back(now_ms);
-                unconfirmed.note_media(now_ms);
+                unconfirmed.note_media(now);
             } else if is_client || waiting_ms.is_empty() {
                 continue;
             }
             waiting_ms.retain(|at_ms| now_ms <= at_ms + LANE_AGE_MS_MAX);
-            unconfirmed.advance(now_ms);
+            unconfirmed.advance(now);
 
-            let has_ping = unconfirmed.wants_ping(now_ms);
+            let has_ping = unconfirmed.wants_ping(now);
             if has_ping {
-                unconfirmed.pinged(0, now_ms);
+                unconfirmed.pinged(0, now);
             }
             if has_new_frame {
                 outcome.decisions.push(letter(&unconfirmed, has_ping));

@@ -23,6 +23,7 @@ use axum::routing::{get, post};
 use bytes::Bytes;
 use command::Refusal;
 use drover_client::federation::{Edge, Event, Outcome, Status};
+use drover_common::time::MonoTime;
 use drover_engine::core::budget::LogThrottle;
 use drover_storage::anchor::Anchor;
 use rustix::fs::Access;
@@ -313,12 +314,16 @@ async fn collect_events(api: &Api) {
                 )
             }
             Event::Rejected(seq, code) => {
-                if let Some(suppressed) = rejections.due(started.elapsed().as_millis() as u64) {
+                if let Some(suppressed) =
+                    rejections.due(MonoTime::from_ms(started.elapsed().as_millis() as u64))
+                {
                     tracing::warn!(seq, code = %Safe(code), suppressed, "rejected a delivery");
                 }
             }
             Event::Outcome(id, Outcome::Refused(code)) => {
-                if let Some(suppressed) = refusals.due(started.elapsed().as_millis() as u64) {
+                if let Some(suppressed) =
+                    refusals.due(MonoTime::from_ms(started.elapsed().as_millis() as u64))
+                {
                     tracing::warn!(event_id = %Safe(id), code = %Safe(code.escape_debug()), suppressed,
                         "the hub refused an envelope for good");
                 }

@@ -3,6 +3,7 @@
 
 use super::text_page;
 use crate::config::{Config, Key};
+use drover_common::time::MonoTime;
 use drover_engine::core::budget::Window;
 use drover_engine::core::refusal_log::RefusalLog;
 use drover_transport::source::{self, Network};
@@ -117,12 +118,12 @@ impl Policy {
             return Err(text_page("403 Forbidden", "tls_required"));
         }
 
-        let now_ms = self.started.elapsed().as_millis() as u64;
+        let now = MonoTime::from_ms(self.started.elapsed().as_millis() as u64);
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         let limit = self.per_minute.load(Relaxed).try_into().unwrap_or(u32::MAX);
-        if !windows.charge(&source, now_ms, limit) {
+        if !windows.charge(&source, now, limit) {
             self.refusals
-                .refused(now_ms, "upgrades", Key::SkaldIpNewConnPerMin.name());
+                .refused(now, "upgrades", Key::SkaldIpNewConnPerMin.name());
             return Err(text_page("429 Too Many Requests", "rate_limited"));
         }
         Ok(source)
@@ -134,22 +135,22 @@ impl Policy {
 /// scan.
 #[derive(Default)]
 struct Windows {
-    current: HashMap<Box<str>, Window>,
-    previous: HashMap<Box<str>, Window>,
-    rotated_ms: u64,
+    current: HashMap<Box<str>, Window<MonoTime>>,
+    previous: HashMap<Box<str>, Window<MonoTime>>,
+    rotated_at: MonoTime,
 }
 
 impl Windows {
-    fn charge(&mut self, source: &str, now_ms: u64, limit: u32) -> bool {
-        if now_ms >= self.rotated_ms + 60_000 || self.current.len() >= ADDRESSES_MAX {
+    fn charge(&mut self, source: &str, now: MonoTime, limit: u32) -> bool {
+        if now >= self.rotated_at + 60_000 || self.current.len() >= ADDRESSES_MAX {
             self.previous = std::mem::take(&mut self.current);
-            self.rotated_ms = now_ms;
+            self.rotated_at = now;
         }
 
         let window = self.current.entry(source.into());
         window
             .or_insert_with(|| self.previous.remove(source).unwrap_or_default())
-            .charge(now_ms, limit)
+            .charge(now, limit)
     }
 }
 
@@ -160,7 +161,8 @@ mod tests {
     #[test]
     fn a_window_survives_a_rotation_and_ends_after_a_minute() {
         let mut windows = Windows::default();
-        let allowed = [59_000, 61_000, 118_999, 119_000].map(|now_ms| windows.charge("a", now_ms, 1));
+        let allowed =
+            [59_000, 61_000, 118_999, 119_000].map(|ms| windows.charge("a", MonoTime::from_ms(ms), 1));
         assert_eq!(allowed, [true, false, false, true]);
     }
 }

@@ -26,6 +26,7 @@ use crate::config::{Config, ConfigError, Key};
 use crate::failure::Failure;
 use drover_common::process::threads::needed_task;
 use drover_common::prometheus::{Page, by, counter, gauge};
+use drover_common::time::MonoTime;
 use drover_engine::core::budget::LogThrottle;
 use drover_engine::skald::PushSink;
 use fault::Fault;
@@ -380,7 +381,8 @@ impl Service {
     fn log(&self, platform: &'static str, fault: Fault, is_retried: bool) {
         let mut throttles = self.failure_log.lock().unwrap_or_else(PoisonError::into_inner);
         let throttle = throttles.entry((platform, fault.advice, is_retried)).or_default();
-        let Some(suppressed) = throttle.due(self.started.elapsed().as_millis() as u64) else {
+        let Some(suppressed) = throttle.due(MonoTime::from_ms(self.started.elapsed().as_millis() as u64))
+        else {
             return;
         };
 

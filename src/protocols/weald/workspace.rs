@@ -9,6 +9,7 @@
 use crate::config::Config;
 use crate::config::handoff_key::{HandoffKey, SealError};
 use crate::config::sections::tls::MissedHost;
+use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap::{self, Handoff, Minted};
 use drover_engine::weald::workspace_id;
 use drover_storage::control::Outcome;
@@ -223,7 +224,7 @@ pub(crate) fn mint(
     hostname: &str,
     handoff: Option<&HandoffKey>,
 ) -> anyhow::Result<Minted> {
-    let minted = bootstrap::mint(realm, now_ms, first)?;
+    let minted = bootstrap::mint(realm, WallTime::from_ms(now_ms), first)?;
     Ok(match handoff {
         Some(key) => with_sealed_invite(key, minted, hostname)?,
         None => minted,

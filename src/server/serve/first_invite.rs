@@ -8,6 +8,7 @@ use crate::config::sections::tls::link_hostname;
 use crate::protocols::weald::gap;
 use crate::protocols::weald::workspace::{self, Banner, Shown};
 use crate::server::running::{Mint, Running};
+use drover_common::time::WallTime;
 use drover_engine::weald::inspect::invite_has_expired;
 use drover_storage::RealmId;
 use std::io::Write;
@@ -114,8 +115,9 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
     let (token, _) = report.unredeemed?;
     let store = running.store.clone();
     let realm = realm.clone();
-    let expired =
-        tokio::task::spawn_blocking(move || invite_has_expired(&*store, &realm, &token, workspace::now_ms()));
+    let expired = tokio::task::spawn_blocking(move || {
+        invite_has_expired(&*store, &realm, &token, WallTime::from_ms(workspace::now_ms()))
+    });
     // If the store cannot be read, the invite is assumed to be still valid.
     if matches!(expired.await, Ok(Ok(true))) {
         return Some(

@@ -11,10 +11,13 @@ use crate::conn::Phase;
 use crate::outside::Outside;
 use crate::store::Store;
 use drover_engine::{Event, Now, Rules, Shard};
+use drover_engine::{MonoTime, WallTime};
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The wall clock when a host begins.
+pub const EPOCH: WallTime = WallTime::from_ms(EPOCH_MS);
+/// [`EPOCH`] as frames and records carry it.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// Shards, connections and a store under a test's control. Where a method takes a shard without a node, shards are
@@ -49,8 +52,8 @@ impl Host {
     pub fn new(store: Store, shards: Vec<Shard>) -> Self {
         Self {
             now: Now {
-                mono_ms: 1_000,
-                wall_ms: EPOCH_MS,
+                mono: MonoTime::from_ms(1_000),
+                wall: EPOCH,
             },
             store: Arc::new(store),
             hold_letters: false,
@@ -89,30 +92,30 @@ impl Host {
     }
 
     /// The earliest deadline of any shard's timers, on the monotonic clock.
-    pub fn next_wake_ms(&self) -> Option<u64> {
-        self.shards.iter().filter_map(Shard::next_wake_ms).min()
+    pub fn next_wake(&self) -> Option<MonoTime> {
+        self.shards.iter().filter_map(Shard::next_wake).min()
     }
 
     /// Advances both clocks and fires each timer at its deadline.
     pub fn advance(&mut self, ms: u64) {
-        let end_ms = self.now.mono_ms + ms;
+        let end = self.now.mono + ms;
         self.pump();
-        while self.now.mono_ms < end_ms {
-            let next_ms = self.next_wake_ms().unwrap_or(end_ms).min(end_ms);
-            self.jump(next_ms - self.now.mono_ms);
+        while self.now.mono < end {
+            let next = self.next_wake().unwrap_or(end).min(end);
+            self.jump(next - self.now.mono);
         }
     }
 
     /// Advances both clocks in one step, so the timers within it fire late. That is much quicker than
     /// [`Host::advance`] over days.
     pub fn jump(&mut self, ms: u64) {
-        self.now.mono_ms += ms;
-        self.now.wall_ms += ms;
+        self.now.mono += ms;
+        self.now.wall += ms;
         self.pump();
     }
 
     /// Moves the wall clock alone.
-    pub fn set_wall(&mut self, wall_ms: u64) {
-        self.now.wall_ms = wall_ms;
+    pub fn set_wall(&mut self, wall: WallTime) {
+        self.now.wall = wall;
     }
 }

@@ -1,6 +1,7 @@
 //! The first invites of new workspaces, and the checks of codes. Hashing a code takes longer than most tests, so they
 //! share the results.
 
+use drover_engine::WallTime;
 use drover_engine::core::effects::SlowCheck;
 use drover_engine::weald::bootstrap::{self, Minted};
 use drover_engine::weald::code;
@@ -15,7 +16,7 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 #[derive(Eq, Hash, PartialEq)]
 struct Call {
     realm: RealmId,
-    now_ms: u64,
+    now: WallTime,
     first: bool,
     number: usize,
 }
@@ -39,18 +40,18 @@ thread_local! {
 }
 
 /// Like [`bootstrap::mint`]. No test gets the same invite twice without [`reuse_invites`], but another test may have had it.
-pub(crate) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
+pub(crate) fn mint(realm: &RealmId, now: WallTime, first: bool) -> Minted {
     let number = CALLS.with_borrow(|calls| calls.iter().filter(|it| *it == realm).count());
     CALLS.with_borrow_mut(|calls| calls.push(realm.clone()));
     let call = Call {
         realm: realm.clone(),
-        now_ms,
+        now,
         first,
         number,
     };
     let minted = MINTED.lock().unwrap().entry(call).or_default().clone();
     minted
-        .get_or_init(|| bootstrap::mint(realm, now_ms, first).expect("a mint"))
+        .get_or_init(|| bootstrap::mint(realm, now, first).expect("a mint"))
         .clone()
 }
 

@@ -26,5 +26,5 @@ pub mod weald;
 
 pub use cluster::Crossed;
 pub use conn::C;
-pub use host::{EPOCH_MS, Hold, Host, StoreUse, shard_with};
+pub use host::{EPOCH, EPOCH_MS, Hold, Host, StoreUse, shard_with};
 pub use store::{Fault, Kind, Process, Store};

@@ -5,6 +5,7 @@ use crate::cluster::{Call, Cluster};
 use crate::conn::{Conn, PING, Phase};
 use crate::store::Kind;
 use bytes::Bytes;
+use drover_engine::MonoTime;
 use drover_engine::core::effects::{
     ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
 };
@@ -149,13 +150,13 @@ impl Outside {
     }
 
     /// Writes the connection's outbox to its socket. Returns whether any bytes moved.
-    pub(crate) fn flush(&mut self, at: usize, mono_ms: u64) -> bool {
+    pub(crate) fn flush(&mut self, at: usize, mono: MonoTime) -> bool {
         let conn = &mut self.conns[at];
         if matches!(conn.phase, Phase::Gone) {
             return false;
         }
 
-        self.media_shed += conn.outbox.expire_media(mono_ms).total();
+        self.media_shed += conn.outbox.expire_media(mono).total();
         let moved = conn.flush();
         if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.room().is_quarter() {
             conn.watched = false;
@@ -175,7 +176,7 @@ impl Outside {
 /// What one shard sees of the outside.
 pub(crate) struct View<'a> {
     pub me: usize,
-    pub mono_ms: u64,
+    pub mono: MonoTime,
     pub out: &'a mut Outside,
 }
 
@@ -245,7 +246,7 @@ impl ConnectionEffects for View<'_> {
         if room.is_half() {
             return room;
         }
-        self.out.flush(at, self.mono_ms);
+        self.out.flush(at, self.mono);
         self.out.conns[at].outbox.room()
     }
 
@@ -258,10 +259,10 @@ impl ConnectionEffects for View<'_> {
     }
 
     fn media(&mut self, id: ConnId, message: &Bytes) {
-        let mono_ms = self.mono_ms;
+        let mono = self.mono;
         if let Some((_, conn)) = self.open(id) {
             conn.dirty = true;
-            let shed = conn.outbox.push_media(mono_ms, message.clone());
+            let shed = conn.outbox.push_media(mono, message.clone());
             self.out.media_shed += shed.total();
         }
     }

@@ -8,7 +8,7 @@ mod control;
 mod drive;
 
 pub use crate::invites::reuse_invites;
-pub use crate::{C, EPOCH_MS, Fault, Hold, Kind, Process, Store};
+pub use crate::{C, EPOCH, EPOCH_MS, Fault, Hold, Kind, Process, Store};
 pub use access::*;
 pub use cbor::*;
 pub use chain::*;

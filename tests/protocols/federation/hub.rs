@@ -144,7 +144,7 @@ fn origin_and_target_must_be_permitted() {
 #[test]
 fn a_key_is_valid_by_the_hubs_clock() {
     let (mut hub, alpha, _) = start(|_| ());
-    let now = hub.host.now.wall_ms as i64;
+    let now = hub.host.now.wall.as_ms() as i64;
     hub.retrust(ALPHA, |peer| peer.valid_ms = now + 1..=now + 2);
     for verdict in ["EXPIRED_KEY", "accepted", "accepted", "EXPIRED_KEY"] {
         assert_eq!(hub.submit(alpha, message(ALPHA, BETA)), verdict);

@@ -1,6 +1,7 @@
 //! The hub's engine on a store in memory and a virtual clock.
 
 use crate::federation::*;
+use drover_common::time::WallTime;
 use drover_engine::Flow;
 use drover_engine::core::disk_budget::DiskBudget;
 use drover_engine::federation::{Config, Hub, Metrics, PROTOCOL, trust_update};
@@ -45,7 +46,7 @@ pub(crate) fn start(configure: impl FnOnce(&mut Config)) -> (Rig, C, C) {
     let hub = boot(&config, &trust, &metrics).with_disk_budget(Some(disk_budget.clone()));
     let store = Memory::default();
     let mut host = Host::new(Store::over(store.clone()), vec![shard_with(hub)]);
-    host.set_wall(500_000 * HOUR_MS);
+    host.set_wall(WallTime::from_ms(500_000 * HOUR_MS));
 
     let mut rig = Rig {
         host,

@@ -38,11 +38,11 @@ fn a_crash_keeps_exactly_the_unacknowledged_entries() {
 #[test]
 fn the_seen_set_outlives_the_envelope_until_72_hours_after_first_sight() {
     let (mut hub, alpha, beta) = start(|config| config.routing_log_retention_ms = 1);
-    let (envelope, first_ms) = (hub.accepted(alpha, message(ALPHA, BETA)), hub.host.now.wall_ms);
+    let (envelope, first_at) = (hub.accepted(alpha, message(ALPHA, BETA)), hub.host.now.wall);
     hub.ack(beta, 1);
     compacted(&mut hub);
     hub.crash();
-    hub.host.now.wall_ms = first_ms + 72 * HOUR_MS - 1;
+    hub.host.now.wall = first_at + 72 * HOUR_MS - 1;
     let alpha = hub.join(ALPHA);
     assert_eq!(hub.submit(alpha, &envelope), "duplicate");
     hub.pass(1);

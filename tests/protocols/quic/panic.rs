@@ -2,6 +2,7 @@
 
 use crate::quic::peer::*;
 use drover_client::{Endpoint, Founding, Identity, Tls};
+use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap;
 use drover_engine::{Config, Directory};
 use drover_storage::embedded::Embedded;
@@ -39,7 +40,7 @@ async fn a_panic_in_the_library_ends_one_connection() {
         RealmId("ws:localhost".into()),
         std::time::UNIX_EPOCH.elapsed().unwrap(),
     );
-    let minted = bootstrap::mint(&realm, now.as_millis() as u64, true).unwrap();
+    let minted = bootstrap::mint(&realm, WallTime::from_ms(now.as_millis() as u64), true).unwrap();
     let (banner, (done, committed)) = (minted.banner.clone(), std::sync::mpsc::channel());
     store.commit(
         Partition::main(realm),

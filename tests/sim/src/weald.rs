@@ -244,7 +244,7 @@ impl Scenario for Weald {
     }
 
     fn turn_began(&mut self, host: &mut Host) {
-        self.model.wakes.observe_wall_clock(host.now().wall_ms);
+        self.model.wakes.observe_wall_clock(host.now().wall.as_ms());
     }
 
     fn turn_ended(&mut self, shard: usize, host: &mut Host) {
@@ -269,14 +269,16 @@ impl Scenario for Weald {
 
     fn pinged(&mut self, line: Line, host: &mut Host) {
         let (workspace, device) = self.environment(host).device_on(line);
-        self.model.wakes.pinged(workspace, &device, host.now().mono_ms);
+        self.model
+            .wakes
+            .pinged(workspace, &device, host.now().mono.as_ms());
     }
 
     fn ponged(&mut self, line: Line, host: &mut Host) {
         let (workspace, device) = self.environment(host).device_on(line);
         self.model
             .wakes
-            .ponged(workspace, &device, line, host.now().mono_ms);
+            .ponged(workspace, &device, line, host.now().mono.as_ms());
     }
 
     fn authenticated(&mut self, line: Line, host: &mut Host) {

@@ -8,6 +8,7 @@ use crate::limits::half_open::{HalfOpenLimit, HalfOpenPermit};
 use crate::metrics::Metrics;
 use crate::metrics::causes::{CauseLog, ConnFacts};
 use bytes::{Bytes, BytesMut};
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::{Opening, Peer, Protocol};
 use std::any::Any;
@@ -54,7 +55,7 @@ pub(crate) trait Shards {
 
     /// Called when a client was refused. If `limit` is nearly reached, makes every shard probe for dead connections, whose
     /// permits new clients can then take. This happens at most four times a second.
-    fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64);
+    fn make_room(&self, limit: &Arc<ConnectionLimit>, now: MonoTime);
 
     /// Sends a message to another shard. `multiplexer` is the index of the receiver among that shard's multiplexers.
     fn post(&self, shard: usize, multiplexer: u8, message: Box<dyn Any + Send>);
@@ -68,7 +69,7 @@ pub(crate) struct Context<'a> {
     pub(crate) shards: &'a dyn Shards,
     /// This shard's counters.
     pub(crate) metrics: &'a Metrics,
-    pub(crate) now_ms: u64,
+    pub(crate) now: MonoTime,
     /// Whether the shard has lately had little time to spare.
     pub(crate) is_saturated: bool,
     /// Set while new connections are refused, because the relay is stopping or is a cluster node that takes no clients.
@@ -100,8 +101,8 @@ pub(crate) struct Admitted {
     /// The permit of the connection limit. `None` if the handshake takes one later.
     pub(crate) permit: Option<Permit>,
     /// When the socket was accepted or, for a connection of a multiplexer such as QUIC, when its first packet arrived.
-    pub(crate) accepted_ms: u64,
-    /// Time allowed for the handshake, from `accepted_ms`.
+    pub(crate) accepted_at: MonoTime,
+    /// Time allowed for the handshake, from `accepted_at`.
     pub(crate) timeout_ms: u64,
 }
 
@@ -114,7 +115,7 @@ pub(crate) trait Handshaker: Send + Sync {
 /// A connection during its handshake.
 pub(crate) struct Attempt<'a> {
     pub(crate) peer: SocketAddr,
-    pub(crate) accepted_ms: u64,
+    pub(crate) accepted_at: MonoTime,
     /// How many bytes of input the previous call of [`Handshaker::advance`] saw, so that they need not be scanned
     /// again.
     pub(crate) scanned_bytes: usize,

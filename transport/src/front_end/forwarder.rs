@@ -8,6 +8,7 @@ use super::accept::Shards;
 use super::framing::Failure;
 use crate::metrics::connections::Carrier;
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CallError, Caller, ConnId, Destination, Flow, Inbound, Protocol, Ticket};
@@ -143,7 +144,7 @@ pub(crate) trait Forwarder: Send {
     fn has(&self, conn: ConnId) -> bool;
 
     /// Passes an event to the node that serves the connection.
-    fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow;
+    fn event(&mut self, now: MonoTime, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow;
 
     /// The connection's framing has failed. The shard loop keeps it paused until the owning node closes it.
     fn failed(&mut self, conn: ConnId, failure: Failure);

@@ -9,6 +9,7 @@ use crate::config::BindError;
 use crate::limits::connections::{ConnectionLimit, Permit};
 use crate::limits::source;
 use bytes::BytesMut;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::Protocol;
 use std::net::SocketAddr;
@@ -68,14 +69,19 @@ impl FramedService {
 
     /// The initial state of an admitted connection. `permit` counts it against the connection limit until it is
     /// dropped.
-    pub(super) fn admitted(self: Arc<Self>, peer: SocketAddr, permit: Permit, accepted_ms: u64) -> Admitted {
+    pub(super) fn admitted(
+        self: Arc<Self>,
+        peer: SocketAddr,
+        permit: Permit,
+        accepted_at: MonoTime,
+    ) -> Admitted {
         Admitted {
             peer,
             framer: Framer::other((self.framing)()),
             tls: None,
             half_open: None,
             permit: Some(permit),
-            accepted_ms,
+            accepted_at,
             timeout_ms: self.handshake_timeout_ms,
             handshaker: self,
         }
@@ -86,12 +92,12 @@ impl Admission for FramedService {
     fn admit(self: Arc<Self>, peer: SocketAddr, _: bool, context: &Context<'_>) -> Result<Admitted, Cause> {
         let Context { shards, metrics, .. } = context;
         if shards.half_open_limit().sockets_left(shards.sockets()) == 0 {
-            return Err(metrics.refused_open_files(1, context.now_ms));
+            return Err(metrics.refused_open_files(1, context.now));
         }
 
         let permit = self.limit.enter(&source::of_address(peer.ip()));
-        let permit = permit.map_err(|refusal| metrics.refused(refusal, &self.limit, context.now_ms))?;
-        Ok(self.admitted(peer, permit, context.now_ms))
+        let permit = permit.map_err(|refusal| metrics.refused(refusal, &self.limit, context.now))?;
+        Ok(self.admitted(peer, permit, context.now))
     }
 }
 
@@ -117,7 +123,7 @@ impl Handshaker for FramedService {
             }
             Handshake::Open { target, identity } => {
                 let mut opening = opening(source::of_address(attempt.peer.ip()), target, identity);
-                opening.age_ms = context.now_ms.saturating_sub(attempt.accepted_ms);
+                opening.age_ms = context.now.ms_since(attempt.accepted_at);
                 // The framing has put any reply in `framed.unsent`, and the connection has held its permit of the
                 // connection limit since it was admitted.
                 Outcome::Open {

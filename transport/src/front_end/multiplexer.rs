@@ -19,6 +19,7 @@ use crate::driver::{Burst, PacketSender};
 use crate::limits::connections::Permit;
 use crate::metrics::connections::Carrier;
 use bytes::{Bytes, BytesMut};
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
@@ -126,8 +127,8 @@ pub(crate) trait Multiplexer: Channels + Streams + Any + Send {
     /// Whether work is left for the next turn.
     fn has_pending_work(&self) -> bool;
 
-    /// When the multiplexer's next timer is due, in monotonic milliseconds.
-    fn next_ms(&self) -> Option<u64> {
+    /// When the multiplexer's next timer is due.
+    fn next_due(&self) -> Option<MonoTime> {
         None
     }
 
@@ -204,7 +205,7 @@ pub(crate) trait Channels {
         channel: ChannelId,
         outbox: &mut Outbox,
         framer: &mut Framer,
-        now_ms: u64,
+        now: MonoTime,
         is_memory_short: bool,
     ) -> Option<Flushed>;
 
@@ -249,15 +250,15 @@ pub(crate) trait Streams {
     ) -> bool;
 
     /// Sends a message as a datagram, which may be lost. Returns `false` if the message cannot be sent as one.
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool;
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> bool;
 
     /// Sends a MEDIA frame outside the connection's outbox. `None` if it has to go through that outbox, in which case the
     /// channel should from now on buffer little unsent data, because media would have to wait behind it.
-    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia>;
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> Option<TakenMedia>;
 
     /// Tells that the connection's outbox has dropped MEDIA frames when it took one that [`Self::media`] had left to it.
     /// The multiplexer may [blame](Drops::blame) them on a wait of its own.
-    fn media_shed(&mut self, _channel: ChannelId, _shed: &mut Drops, _now_ms: u64) {}
+    fn media_shed(&mut self, _channel: ChannelId, _shed: &mut Drops, _now: MonoTime) {}
 }
 
 /// The requests of this node to the node that has a guest's socket. A *guest* is a connection that was forwarded here.

@@ -112,15 +112,15 @@ impl Admission for Site {
             .half_open_limit()
             .enter_from(client_address, shards.sockets())
             .map_err(|refusal| match refusal {
-                Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
+                Refusal::HalfOpen => metrics.refused_half_open(context.now),
                 Refusal::Descriptors => {
                     let refused_sockets = 1;
-                    metrics.refused_open_files(refused_sockets, context.now_ms)
+                    metrics.refused_open_files(refused_sockets, context.now)
                 }
             })?;
 
         let tls = self.certificates.as_ref();
-        let tls = tls.map(|certificates| TlsSession::new(certificates.for_new_connection(context.now_ms)));
+        let tls = tls.map(|certificates| TlsSession::new(certificates.for_new_connection(context.now)));
         let Ok(tls) = tls.transpose() else {
             metrics.accept_errors.add(1);
             return Err(Cause::InternalError);
@@ -132,7 +132,7 @@ impl Admission for Site {
             tls,
             half_open: Some(half_open),
             permit: None,
-            accepted_ms: context.now_ms,
+            accepted_at: context.now,
             timeout_ms: self.handshake_timeout_ms,
             handshaker: self,
         })
@@ -195,8 +195,8 @@ impl Handshaker for Site {
                         };
                     }
                     Err(refusal) => {
-                        let cause = metrics.refused(refusal, limit, context.now_ms);
-                        context.shards.make_room(limit, context.now_ms);
+                        let cause = metrics.refused(refusal, limit, context.now);
+                        context.shards.make_room(limit, context.now);
                         (http::refusal(), cause)
                     }
                 }

@@ -8,6 +8,7 @@
 //! workspace holds many, so that the last ones remain for other workspaces (docs/reference/limits.md).
 
 use drover_common::shares::may_take_more;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -196,10 +197,11 @@ impl ConnectionLimit {
 
     /// Whether to look for dead connections, which is worthwhile while so few permits are left that a login may be
     /// refused. After returning `true`, it returns `false` for the next `PROBE_INTERVAL_MS`.
-    pub(crate) fn probe_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn probe_due(&self, now: MonoTime) -> bool {
         let taken = self.taken();
         let left = self.ceiling.load(Ordering::Relaxed).saturating_sub(taken);
-        let advance = |due_ms| (due_ms <= now_ms).then_some(now_ms + PROBE_INTERVAL_MS);
+        let advance =
+            |due_ms| (MonoTime::from_ms(due_ms) <= now).then_some((now + PROBE_INTERVAL_MS).as_ms());
         !may_take_more(taken, left)
             && self
                 .next_probe_ms
@@ -360,7 +362,10 @@ mod tests {
         let busy = fill(&limit, "busy");
         let quiet = fill(&limit, "quiet");
         assert_eq!((busy.len(), quiet.len()), (56, 7));
-        assert!(limit.probe_due(0), "dead connections are searched for");
+        assert!(
+            limit.probe_due(MonoTime::ZERO),
+            "dead connections are searched for"
+        );
 
         drop((busy, quiet));
         assert!(limit.tenants.is_empty());

@@ -8,6 +8,7 @@
 //! A queue beyond the next hop, such as a proxy's buffer, accepts every portion at once and so hides a slow path.
 //! [`Unconfirmed`] detects such queues by pinging the peer, and holds portions back as well.
 
+use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Outbox, Room};
 use drover_media::limits::LANE_AGE_MS_MAX;
 use drover_media::{Drops, Lane, Reason, Unconfirmed};
@@ -46,14 +47,14 @@ const DOWNLOAD_BYTES_PER_MS_MIN: u64 = 16;
 /// The latest unbroken series of writes with durable messages.
 #[derive(Default)]
 struct Transfer {
-    began_ms: u64,
-    last_ms: u64,
+    began_at: MonoTime,
+    last_at: MonoTime,
     bytes: u64,
     is_download: bool,
 }
 
 /// Limits how many bytes a connection that carries MEDIA hands to the network at a time, according to the rate at which
-/// they are measured to leave. Times are monotonic milliseconds.
+/// they are measured to leave.
 pub(crate) struct UnsentLimit {
     pub(crate) unconfirmed: Unconfirmed,
     /// What has held the output back since the last attempt to send it, if anything has.
@@ -66,18 +67,18 @@ pub(crate) struct UnsentLimit {
     /// instead of bytes. Very small writes would waste such a window, so a write may always hold what the path carries
     /// in this time, up to one segment.
     pub(crate) rtt_ms: Option<u64>,
-    sample_began_ms: u64,
+    sample_began_at: MonoTime,
     sample_bytes: u64,
     sample_blocked_ms: u64,
-    blocked_since_ms: Option<u64>,
+    blocked_since: Option<MonoTime>,
     /// The outbox's free room before the last write. If there is more afterwards, durable messages have made progress.
     room: Room,
-    durable_waits_since_ms: Option<u64>,
+    durable_waits_since: Option<MonoTime>,
     transfer: Transfer,
 }
 
 impl UnsentLimit {
-    pub(crate) fn new(now_ms: u64) -> Self {
+    pub(crate) fn new(now: MonoTime) -> Self {
         Self {
             unconfirmed: Unconfirmed::default(),
             waits_for: None,
@@ -85,12 +86,12 @@ impl UnsentLimit {
             wait_ms: 0,
             bytes_per_s: 0,
             rtt_ms: None,
-            sample_began_ms: now_ms,
+            sample_began_at: now,
             sample_bytes: 0,
             sample_blocked_ms: 0,
-            blocked_since_ms: None,
+            blocked_since: None,
             room: Room::ALL,
-            durable_waits_since_ms: None,
+            durable_waits_since: None,
             transfer: Transfer::default(),
         }
     }
@@ -111,17 +112,17 @@ impl UnsentLimit {
     }
 
     /// Records that `bytes` have left for the network. `is_blocked` says that further output is waiting for the path.
-    pub(crate) fn sent(&mut self, bytes: usize, is_blocked: bool, now_ms: u64) {
+    pub(crate) fn sent(&mut self, bytes: usize, is_blocked: bool, now: MonoTime) {
         // A pause for a check says nothing about the path.
         let is_blocked = is_blocked && !self.unconfirmed.is_pausing();
-        if let Some(since_ms) = mem::replace(&mut self.blocked_since_ms, is_blocked.then_some(now_ms)) {
-            self.sample_blocked_ms += now_ms.saturating_sub(since_ms);
+        if let Some(since) = mem::replace(&mut self.blocked_since, is_blocked.then_some(now)) {
+            self.sample_blocked_ms += now.ms_since(since);
         }
 
-        let elapsed_ms = now_ms.saturating_sub(self.sample_began_ms);
+        let elapsed_ms = now.ms_since(self.sample_began_at);
         if elapsed_ms >= SAMPLE_MS {
             self.end_sample(elapsed_ms);
-            self.sample_began_ms = now_ms;
+            self.sample_began_at = now;
         }
         self.sample_bytes += bytes as u64;
 
@@ -155,39 +156,38 @@ impl UnsentLimit {
     }
 
     /// When bytes that are handed over now will probably reach the network.
-    pub(crate) fn departure_ms(&self, now_ms: u64) -> u64 {
-        now_ms + self.wait_ms
+    pub(crate) fn departs_at(&self, now: MonoTime) -> MonoTime {
+        now + self.wait_ms
     }
 
     /// Notes frames that a queue has dropped, and blames those that grew too old on what they [waited for](Self::waits_for).
     #[inline]
-    pub(crate) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
-        self.unconfirmed.note_shed(shed.total(), now_ms);
+    pub(crate) fn note_shed(&mut self, shed: &mut Drops, now: MonoTime) {
+        self.unconfirmed.note_shed(shed.total(), now);
         if let Some(wait) = self.waits_for {
             shed.blame(wait);
         }
     }
 
     /// Drops the frames of `lane` that would be too old when they reach the network.
-    pub(crate) fn expire(&mut self, lane: &mut Lane, now_ms: u64) -> Drops {
-        let mut shed = lane.expire(self.departure_ms(now_ms));
-        self.note_shed(&mut shed, now_ms);
-        self.unconfirmed
-            .note_video_wait(lane.video_wait_ms(now_ms), now_ms);
+    pub(crate) fn expire(&mut self, lane: &mut Lane, now: MonoTime) -> Drops {
+        let mut shed = lane.expire(self.departs_at(now));
+        self.note_shed(&mut shed, now);
+        self.unconfirmed.note_video_wait(lane.video_wait_ms(now), now);
         shed
     }
 
     /// [Expires](Self::expire) the outbox's MEDIA frames, or has them give way if durable messages have waited too long.
     /// Returns the frames that were dropped.
-    pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> Drops {
-        self.sent(0, self.blocked_since_ms.is_some(), now_ms);
+    pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now: MonoTime) -> Drops {
+        self.sent(0, self.blocked_since.is_some(), now);
         if outbox.has_media() || outbox.has_video() {
-            self.unconfirmed.note_media(now_ms);
+            self.unconfirmed.note_media(now);
         }
-        self.unconfirmed.advance(now_ms);
+        self.unconfirmed.advance(now);
 
         self.room = outbox.room();
-        let waited_ms = now_ms.saturating_sub(self.durable_waits_since_ms.unwrap_or(now_ms));
+        let waited_ms = now.ms_since(self.durable_waits_since.unwrap_or(now));
         if waited_ms >= ANSWER_WAIT_MS && outbox.has_media() && !self.unconfirmed.is_holding() {
             outbox.advance_short_runs(ANSWER_BYTES_MAX);
         }
@@ -195,9 +195,7 @@ impl UnsentLimit {
         if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {
             return outbox.give_way();
         }
-        outbox
-            .lane()
-            .map_or(Drops::NONE, |lane| self.expire(lane, now_ms))
+        outbox.lane().map_or(Drops::NONE, |lane| self.expire(lane, now))
     }
 
     /// Whether the outbox held durable messages at [`Self::before_write`].
@@ -206,39 +204,39 @@ impl UnsentLimit {
     }
 
     /// Records a write of `bytes` for which durable messages were waiting, and reports a [download](DOWNLOAD_MS).
-    pub(crate) fn wrote_durable(&mut self, bytes: usize, now_ms: u64) {
+    pub(crate) fn wrote_durable(&mut self, bytes: usize, now: MonoTime) {
         if bytes == 0 {
             return;
         }
         let transfer = &mut self.transfer;
-        if now_ms > transfer.last_ms + DOWNLOAD_GAP_MS {
+        if now > transfer.last_at + DOWNLOAD_GAP_MS {
             *transfer = Transfer {
-                began_ms: now_ms,
+                began_at: now,
                 ..Transfer::default()
             };
         }
-        transfer.last_ms = now_ms;
+        transfer.last_at = now;
         transfer.bytes += bytes as u64;
 
         // Only the latest stretch is judged, so that hours of chat do not hide a download, nor the reverse.
-        let elapsed_ms = now_ms.saturating_sub(transfer.began_ms);
+        let elapsed_ms = now.ms_since(transfer.began_at);
         if elapsed_ms >= DOWNLOAD_MS {
             transfer.is_download = mem::take(&mut transfer.bytes) >= elapsed_ms * DOWNLOAD_BYTES_PER_MS_MIN;
-            transfer.began_ms = now_ms;
+            transfer.began_at = now;
         }
         if transfer.is_download {
-            self.unconfirmed.note_download(now_ms);
+            self.unconfirmed.note_download(now);
         }
     }
 
     /// Notes whether the outbox's durable (non-MEDIA) messages are stalled: some are queued, and they have freed no
     /// room since [`Self::before_write`].
-    pub(crate) fn after_write(&mut self, outbox: &Outbox, now_ms: u64) {
+    pub(crate) fn after_write(&mut self, outbox: &Outbox, now: MonoTime) {
         let room = outbox.room();
         if room == Room::ALL || room.messages > self.room.messages || room.cost > self.room.cost {
-            self.durable_waits_since_ms = None;
+            self.durable_waits_since = None;
         } else {
-            self.durable_waits_since_ms.get_or_insert(now_ms);
+            self.durable_waits_since.get_or_insert(now);
         }
     }
 }
@@ -290,23 +288,28 @@ mod tests {
 
     /// Ten seconds of a call with 200 B every `gap_ms`, on a socket that takes a write only when it has sent the last.
     fn call(bytes_per_ms: usize, gap_ms: u64, durable_bytes: Option<usize>) -> Sent {
-        let (mut limit, mut outbox, mut sent) = (UnsentLimit::new(0), Outbox::default(), Sent::default());
+        let (mut limit, mut outbox, mut sent) = (
+            UnsentLimit::new(MonoTime::ZERO),
+            Outbox::default(),
+            Sent::default(),
+        );
         let (mut socket, mut wire) = (VecDeque::new(), Vec::new());
         for now_ms in 0..10_000_u64 {
+            let now = MonoTime::from_ms(now_ms);
             if now_ms % gap_ms == 0 {
-                outbox.push_media(now_ms, framed(&now_ms.to_be_bytes().repeat(25)).bytes);
+                outbox.push_media(now, framed(&now_ms.to_be_bytes().repeat(25)).bytes);
             }
             while durable_bytes.is_some_and(|bytes| outbox.push(framed(&vec![0; bytes]))) {}
             for _ in 0..bytes_per_ms {
                 if !socket.is_empty() && !outbox.is_empty() {
-                    limit.sent(0, true, now_ms);
+                    limit.sent(0, true, now);
                 }
                 if socket.is_empty() && !outbox.is_empty() {
-                    limit.before_write(&mut outbox, now_ms);
+                    limit.before_write(&mut outbox, now);
                     socket.extend(portion(outbox.pieces(), limit.portion_bytes()).flatten().copied());
                     outbox.advance(socket.len());
-                    limit.sent(socket.len(), false, now_ms);
-                    limit.after_write(&outbox, now_ms);
+                    limit.sent(socket.len(), false, now);
+                    limit.after_write(&outbox, now);
                 }
                 wire.extend(socket.pop_front());
                 if wire.len() > 4 && wire.len() == 4 + usize::from(u16::from_be_bytes([wire[2], wire[3]])) {
@@ -356,24 +359,26 @@ mod tests {
 
     #[test]
     fn a_short_answer_that_has_waited_goes_before_media_and_costs_no_frame() {
-        let (mut limit, mut outbox) = (UnsentLimit::new(0), Outbox::default());
-        outbox.push_media(0, framed(&[1; 200]).bytes);
+        let (mut limit, mut outbox) = (UnsentLimit::new(MonoTime::ZERO), Outbox::default());
+        outbox.push_media(MonoTime::ZERO, framed(&[1; 200]).bytes);
         outbox.push(framed(&[2; 10]));
         outbox.push(framed(&[3; 1000]));
-        let mut order_at = |now_ms| {
-            assert_eq!(limit.before_write(&mut outbox, now_ms), Drops::NONE);
-            limit.after_write(&outbox, now_ms);
+        let mut order_at = |now| {
+            assert_eq!(limit.before_write(&mut outbox, now), Drops::NONE);
+            limit.after_write(&outbox, now);
             Vec::from_iter(outbox.pieces().map(|piece| piece[5]))
         };
-        assert_eq!(order_at(0), [1, 2, 3]);
-        assert_eq!(order_at(ANSWER_WAIT_MS), [2, 1, 3]);
+        assert_eq!(order_at(MonoTime::ZERO), [1, 2, 3]);
+        assert_eq!(order_at(MonoTime::from_ms(ANSWER_WAIT_MS)), [2, 1, 3]);
     }
 
     #[test]
     fn the_portion_follows_the_path_down_and_up() {
-        let mut limit = UnsentLimit::new(0);
+        let mut limit = UnsentLimit::new(MonoTime::ZERO);
         let mut run = |times_ms: std::ops::Range<u64>, bytes, is_blocked| {
-            times_ms.for_each(|now_ms| limit.sent(bytes, is_blocked, now_ms));
+            times_ms
+                .map(MonoTime::from_ms)
+                .for_each(|now| limit.sent(bytes, is_blocked, now));
             (limit.portion_bytes, limit.wait_ms)
         };
         assert_eq!(run(0..1000, 10, false), (PORTION_BYTES_USUAL, 0));
@@ -402,13 +407,13 @@ mod tests {
     /// Whether writes of durable messages, of so many bytes at this interval for a second, limit a sender whose pings
     /// are late.
     fn limits(bytes: usize, gap_ms: usize) -> bool {
-        let mut limit = UnsentLimit::new(0);
-        limit.unconfirmed.pinged(0, 0);
-        limit.unconfirmed.answer_oldest(40);
-        limit.unconfirmed.pinged(0, 500);
-        for now_ms in (1000..2000).step_by(gap_ms) {
-            limit.unconfirmed.note_media(now_ms);
-            limit.wrote_durable(bytes, now_ms);
+        let mut limit = UnsentLimit::new(MonoTime::ZERO);
+        limit.unconfirmed.pinged(0, MonoTime::ZERO);
+        limit.unconfirmed.answer_oldest(MonoTime::from_ms(40));
+        limit.unconfirmed.pinged(0, MonoTime::from_ms(500));
+        for now in (1000..2000).step_by(gap_ms).map(MonoTime::from_ms) {
+            limit.unconfirmed.note_media(now);
+            limit.wrote_durable(bytes, now);
         }
         limit.unconfirmed.is_holding()
     }

@@ -1,6 +1,7 @@
 //! What a shard measures of each connection, and the types in which [`Relay::connections`](crate::Relay::connections)
 //! reports it. The meters are one dense array beside the connection table, so ranking them touches no connection.
 
+use drover_common::time::MonoTime;
 use drover_engine::ConnId;
 use drover_engine::core::{PagedVec, Protocol};
 use drover_storage::RealmId;
@@ -146,21 +147,21 @@ pub(crate) struct Meter {
     /// Bytes in and out in the window before the current one.
     previous: [u32; 2],
     backlog_bytes: u32,
-    backlog_since_ms: u64,
+    backlog_since: MonoTime,
 }
 
 impl Meter {
-    pub(crate) fn new(carrier: Carrier, now_ms: u64) -> Self {
+    pub(crate) fn new(carrier: Carrier, now: MonoTime) -> Self {
         Self {
             carrier: Some(carrier),
-            opened_s: (now_ms / 1000) as u32,
+            opened_s: (now.as_ms() / 1000) as u32,
             ..Self::default()
         }
     }
 
     #[inline]
-    fn advance(&mut self, now_ms: u64) {
-        let window = (now_ms / WINDOW_MS) as u32;
+    fn advance(&mut self, now: MonoTime) {
+        let window = (now.as_ms() / WINDOW_MS) as u32;
         match window.wrapping_sub(self.window) {
             0 => return,
             1 => self.previous = self.current,
@@ -171,23 +172,24 @@ impl Meter {
     }
 
     #[inline]
-    fn count(&mut self, direction: usize, bytes: usize, now_ms: u64) {
-        self.advance(now_ms);
+    fn count(&mut self, direction: usize, bytes: usize, now: MonoTime) {
+        self.advance(now);
         self.current[direction] = self.current[direction].saturating_add(bytes as u32);
     }
 
-    pub(crate) fn age_s(&self, now_ms: u64) -> u64 {
-        (now_ms / 1000).saturating_sub(self.opened_s.into())
+    pub(crate) fn age_s(&self, now: MonoTime) -> u64 {
+        (now.as_ms() / 1000).saturating_sub(self.opened_s.into())
     }
 
     #[inline]
-    pub(crate) fn traffic(mut self, now_ms: u64) -> Traffic {
-        self.advance(now_ms);
+    pub(crate) fn traffic(mut self, now: MonoTime) -> Traffic {
+        self.advance(now);
 
         // Approximate a sliding window: the previous window's bytes are weighted by the fraction of the current window
         // that has yet to pass.
         let rate = |direction: usize| {
-            let earlier = u64::from(self.previous[direction]) * (WINDOW_MS - now_ms % WINDOW_MS) / WINDOW_MS;
+            let earlier =
+                u64::from(self.previous[direction]) * (WINDOW_MS - now.as_ms() % WINDOW_MS) / WINDOW_MS;
             ((earlier + u64::from(self.current[direction])) * 1000).div_ceil(WINDOW_MS)
         };
         Traffic {
@@ -196,7 +198,7 @@ impl Meter {
             backlog_bytes: self.backlog_bytes.into(),
             backlog_age_ms: match self.backlog_bytes {
                 0 => 0,
-                _ => now_ms.saturating_sub(self.backlog_since_ms),
+                _ => now.ms_since(self.backlog_since),
             },
         }
     }
@@ -220,25 +222,25 @@ impl Meters {
     }
 
     #[inline]
-    pub(crate) fn received(&mut self, id: ConnId, bytes: usize, now_ms: u64) {
+    pub(crate) fn received(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
         if let Some(meter) = self.0.get_mut(id.slot as usize) {
-            meter.count(IN, bytes, now_ms);
+            meter.count(IN, bytes, now);
         }
     }
 
     #[inline]
-    pub(crate) fn sent(&mut self, id: ConnId, bytes: usize, now_ms: u64) {
+    pub(crate) fn sent(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
         if let Some(meter) = self.0.get_mut(id.slot as usize) {
-            meter.count(OUT, bytes, now_ms);
+            meter.count(OUT, bytes, now);
         }
     }
 
     /// Notes what is still queued after an attempt to write.
     #[inline]
-    pub(crate) fn queued(&mut self, id: ConnId, bytes: usize, now_ms: u64) {
+    pub(crate) fn queued(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
         if let Some(meter) = self.0.get_mut(id.slot as usize) {
             if meter.backlog_bytes == 0 {
-                meter.backlog_since_ms = now_ms;
+                meter.backlog_since = now;
             }
             meter.backlog_bytes = bytes as u32;
         }
@@ -256,28 +258,34 @@ mod tests {
 
     fn meters() -> Meters {
         let mut meters = Meters::default();
-        meters.insert(ID, Meter::new(Carrier::Quic, 0));
+        meters.insert(ID, Meter::new(Carrier::Quic, MonoTime::ZERO));
         meters
     }
 
     #[test]
     fn a_steady_rate_is_reported_at_any_moment_and_fades_after_it_ends() {
         let mut meters = meters();
-        for now_ms in (0..20_000).step_by(10) {
-            meters.received(ID, 1000, now_ms);
-            let traffic = meters.0[0].traffic(now_ms);
-            assert!(now_ms < WINDOW_MS || traffic.bytes_in_per_s.abs_diff(100_000) < 1000);
+        for now in (0..20_000).step_by(10).map(MonoTime::from_ms) {
+            meters.received(ID, 1000, now);
+            let traffic = meters.0[0].traffic(now);
+            assert!(now < MonoTime::from_ms(WINDOW_MS) || traffic.bytes_in_per_s.abs_diff(100_000) < 1000);
             assert_eq!(traffic.bytes_out_per_s, 0);
         }
-        assert_eq!(meters.0[0].traffic(20_000 + 2 * WINDOW_MS).bytes_in_per_s, 0);
+        assert_eq!(
+            meters.0[0]
+                .traffic(MonoTime::from_ms(20_000 + 2 * WINDOW_MS))
+                .bytes_in_per_s,
+            0
+        );
     }
 
     #[test]
     fn a_backlog_ages_until_it_is_empty() {
         let mut meters = meters();
         for (bytes, now_ms, age_ms) in [(5, 100, 0), (9, 300, 200), (0, 400, 0), (1, 900, 0), (1, 950, 50)] {
-            meters.queued(ID, bytes, now_ms);
-            assert_eq!(meters.0[0].traffic(now_ms).backlog_age_ms, age_ms);
+            let now = MonoTime::from_ms(now_ms);
+            meters.queued(ID, bytes, now);
+            assert_eq!(meters.0[0].traffic(now).backlog_age_ms, age_ms);
         }
     }
 }

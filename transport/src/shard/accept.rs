@@ -16,6 +16,7 @@ use crate::front_end::listen;
 use crate::limits::source::ProxyHeader;
 use crate::metrics::connections::Meter;
 use bytes::BytesMut;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::{CloseHow, CloseReason, ConnId, ConnPhase};
 use std::net::{SocketAddr, TcpStream};
@@ -47,7 +48,7 @@ impl<D: Driver> ShardIo<D> {
     /// Adds a new connection and starts its handshake deadline. With `is_proxy`, its input must begin with a PROXY protocol
     /// header.
     pub(crate) fn insert(&mut self, socket: Socket<D::Socket>, admitted: Admitted, is_proxy: bool) -> ConnId {
-        let deadline_ms = admitted.accepted_ms + admitted.timeout_ms;
+        let deadline = admitted.accepted_at + admitted.timeout_ms;
         let progress = match socket {
             Socket::Stream(_) => Progress::Unanswered,
             // The multiplexer has paid for a handshake of its own already.
@@ -55,9 +56,9 @@ impl<D: Driver> ShardIo<D> {
         };
         let phase = Phase::Handshake(Box::new(PendingHandshake {
             handshaker: admitted.handshaker,
-            accepted_ms: admitted.accepted_ms,
-            deadline_ms,
-            wait_until_ms: deadline_ms + admitted.timeout_ms,
+            accepted_at: admitted.accepted_at,
+            deadline,
+            wait_until: deadline + admitted.timeout_ms,
             progress,
             peer: admitted.peer,
             scanned_bytes: 0,
@@ -72,7 +73,7 @@ impl<D: Driver> ShardIo<D> {
         });
 
         self.metrics.sockets.add(1);
-        self.timers.start(Deadline::Handshake, deadline_ms, id);
+        self.timers.start(Deadline::Handshake, deadline, id);
         id
     }
 }
@@ -80,9 +81,9 @@ impl<D: Driver> ShardIo<D> {
 impl<D: Driver> Turn<D> {
     /// The monotonic time from which new sockets may be accepted; it is in the future during the back-off after an
     /// error. `None` on a node that has yet to join its cluster.
-    pub(crate) fn accepts_from_ms(&self) -> Option<u64> {
+    pub(crate) fn accepts_from(&self) -> Option<MonoTime> {
         let has_joined = self.cluster.as_ref().is_none_or(|cluster| cluster.has_joined);
-        has_joined.then_some(self.accept_suspended_until_ms)
+        has_joined.then_some(self.accept_suspended_until)
     }
 
     /// Accepts from every listener that is ready.
@@ -91,8 +92,8 @@ impl<D: Driver> Turn<D> {
         for listener in &mut listeners {
             if listener.ready
                 && self
-                    .accepts_from_ms()
-                    .is_some_and(|from_ms| from_ms <= self.io.now.mono_ms)
+                    .accepts_from()
+                    .is_some_and(|from_ms| from_ms <= self.io.now.mono)
             {
                 self.accept_from(listener);
             }
@@ -124,7 +125,7 @@ impl<D: Driver> Turn<D> {
                     } else {
                         self.io.metrics.accept_errors.add(1);
                     }
-                    self.accept_suspended_until_ms = self.io.now.mono_ms + listen::BACK_OFF_MS;
+                    self.accept_suspended_until = self.io.now.mono + listen::BACK_OFF_MS;
                     return;
                 }
             }
@@ -144,10 +145,7 @@ impl<D: Driver> Turn<D> {
         let (turned_away, none_left) = self.spare.reject_pending(accept_and_close);
         listener.ready = !none_left;
 
-        let cause = self
-            .io
-            .metrics
-            .refused_open_files(turned_away, self.io.now.mono_ms);
+        let cause = self.io.metrics.refused_open_files(turned_away, self.io.now.mono);
         for _ in 0..turned_away {
             self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
         }
@@ -202,7 +200,7 @@ impl<D: Driver> Turn<D> {
                     conn.half_open = permit;
                     return Some(pending.proxy_header.take()?.split_off(length));
                 }
-                let cause = self.io.metrics.refused_half_open(self.io.now.mono_ms);
+                let cause = self.io.metrics.refused_half_open(self.io.now.mono);
                 self.io.blame_overload(cause)
             }
             None => {
@@ -233,7 +231,7 @@ impl<D: Driver> Turn<D> {
 
         let attempt = Attempt {
             peer: pending.peer,
-            accepted_ms: pending.accepted_ms,
+            accepted_at: pending.accepted_at,
             scanned_bytes: mem::replace(&mut pending.scanned_bytes, data.len()),
             framer: &mut conn.framer,
         };
@@ -269,9 +267,7 @@ impl<D: Driver> Turn<D> {
                 }
 
                 let carrier = conn.client().carrier();
-                self.io
-                    .meters
-                    .insert(id, Meter::new(carrier, self.io.now.mono_ms));
+                self.io.meters.insert(id, Meter::new(carrier, self.io.now.mono));
                 self.io.mark_dirty(id);
                 self.shard.open(self.io.now, id, protocol, opening, &mut self.io);
                 return Some(data);

@@ -9,6 +9,7 @@ use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::metrics::causes::ConnFacts;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::{CloseHow, ConnId, ConnPhase, RefusedRequest};
 
@@ -74,19 +75,19 @@ impl<S> Conn<S> {
 
     /// Whether an idle connection's stream has ended without the close frame that its framing has for that. A proxy such
     /// as nginx cuts a connection in this way, which the protocol cannot tell from a client that has left.
-    pub(crate) fn was_cut_while_idle(&self, now_ms: u64) -> bool {
+    pub(crate) fn was_cut_while_idle(&self, now: MonoTime) -> bool {
         if !self.authenticated || self.close_reply.is_some() || matches!(self.socket, Socket::Channel(_)) {
             return false;
         }
 
         // The end of TLS is input too, so input counts only where the client's farewell may be on its way to another
         // node. A protocol on this node has acted on a farewell already.
-        let mut active_ms = self.liveness.written_ms;
+        let mut active_at = self.liveness.written_at;
         if self.serving_node == Node::Other {
-            active_ms = active_ms.max(self.liveness.received_ms);
+            active_at = active_at.max(self.liveness.received_at);
         }
 
-        let is_idle = !self.has_output() && now_ms >= active_ms + IDLE_CUT_AFTER_MS_MIN;
+        let is_idle = !self.has_output() && now >= active_at + IDLE_CUT_AFTER_MS_MIN;
         is_idle && self.framer.close_frame(CloseHow::Flush, None).is_some()
     }
 

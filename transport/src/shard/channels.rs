@@ -60,7 +60,7 @@ impl<D: Driver> Turn<D> {
             Input::Datagram(item) => self.out_of_band(id, item),
             // Any packet shows the transport that the peer is alive. The protocol hears only of an answer to its ping
             // (`Activity`), and of a forwarded client that is sending or reading (`Progress`).
-            Input::Alive => conn.liveness.on_receive(now.mono_ms),
+            Input::Alive => conn.liveness.on_receive(now.mono),
             Input::Activity if is_open => _ = self.deliver(id, ClientEvent::Activity),
             Input::Progress if is_open => _ = self.deliver(id, ClientEvent::Progress),
             // The peer has broken the framing rules of its multiplexer. The protocol is told that a text message has
@@ -121,13 +121,13 @@ impl<D: Driver> ShardIo<D> {
     /// Sends media as a datagram or on a stream of its own. Returns the frames that were shed, or `None` if it has to go
     /// through the connection's outbox.
     pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<Drops> {
-        let now_ms = self.now.mono_ms;
-        let taken = self.sockets.of(channel).media(channel.id, message, now_ms)?;
+        let now = self.now.mono;
+        let taken = self.sockets.of(channel).media(channel.id, message, now)?;
         self.metrics.messages_out.add(1);
 
         match taken {
             TakenMedia::Sent { shed } => {
-                self.meters.sent(id, message.len(), now_ms);
+                self.meters.sent(id, message.len(), now);
                 Some(shed)
             }
             // The flush meters the frame.
@@ -143,11 +143,10 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return;
         };
-        let now_ms = self.now.mono_ms;
+        let now = self.now.mono;
         let is_short = self.shared.outbound_limit.is_short();
         let multiplexer = self.sockets.of(channel);
-        let Some(flushed) =
-            multiplexer.flush(channel.id, &mut conn.outbox, &mut conn.framer, now_ms, is_short)
+        let Some(flushed) = multiplexer.flush(channel.id, &mut conn.outbox, &mut conn.framer, now, is_short)
         else {
             self.lose(id);
             return;
@@ -157,7 +156,7 @@ impl<D: Driver> ShardIo<D> {
         conn.blocked = conn.has_output();
         self.metrics.count_drops(&flushed.media_shed);
         self.metrics.bytes_out.add(flushed.bytes as u64);
-        self.meters.sent(id, flushed.bytes, now_ms);
+        self.meters.sent(id, flushed.bytes, now);
 
         self.note_flush(id, flushed.bytes > 0);
         self.flushed(id, flushed.bytes > 0 || !flushed.has_backlog);

@@ -37,8 +37,8 @@ impl<D: Driver> ShardIo<D> {
         }
 
         if is_new {
-            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms;
-            self.timers.start(Deadline::Lost, at_ms, id);
+            let at = self.now.mono + self.shared.policy.dead_after_ms;
+            self.timers.start(Deadline::Lost, at, id);
         }
         conn.discard_output();
         conn.awaits_room |= mem::take(&mut conn.awaits_written);
@@ -71,8 +71,7 @@ impl<D: Driver> ShardIo<D> {
         if conn.has_eof {
             self.finish_closing(id);
         } else {
-            self.timers
-                .start(Deadline::Linger, self.now.mono_ms + LINGER_MS, id);
+            self.timers.start(Deadline::Linger, self.now.mono + LINGER_MS, id);
         }
     }
 
@@ -194,8 +193,7 @@ impl<D: Driver> ShardIo<D> {
 
         // Input is discarded, but reading must continue in order to see EOF.
         self.sockets.resume(conn.socket);
-        self.timers
-            .start(Deadline::Flush, self.now.mono_ms + FLUSH_MS, id);
+        self.timers.start(Deadline::Flush, self.now.mono + FLUSH_MS, id);
         self.mark_dirty(id);
     }
 }

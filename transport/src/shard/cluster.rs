@@ -12,6 +12,7 @@ use super::shared::Shared;
 use super::turn::Turn;
 use crate::clock;
 use crate::driver::Driver;
+use drover_common::time::MonoTime;
 use drover_engine::core::{CallError, Placement, Ticket};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, Owner, SLOTS, Slot, SlotSet, Survey, Tenure, View};
@@ -122,7 +123,7 @@ pub(crate) struct ClusterState {
     view: Arc<View>,
     until_boot_ms: u64,
     /// When the node's lease runs out, on the monotonic clock. `None` if it has already run out.
-    pub(crate) lapse_ms: Option<u64>,
+    pub(crate) lapse_at: Option<MonoTime>,
     /// Set once the node has had a lease. Until then, new sockets wait in the listeners' backlog instead of being answered
     /// with errors.
     pub(crate) has_joined: bool,
@@ -152,7 +153,7 @@ impl ClusterState {
         Box::new(Self {
             view: Arc::new(view),
             until_boot_ms: 0,
-            lapse_ms: None,
+            lapse_at: None,
             has_joined: false,
             unsettled: Vec::new(),
         })
@@ -163,7 +164,7 @@ impl<D: Driver> Turn<D> {
     /// Tells the protocols which node owns each slot, and whether this node's lease is valid.
     pub(crate) fn place(&mut self) {
         if let Some(cluster) = &self.cluster {
-            let placement = Placement::new(cluster.view.clone(), cluster.lapse_ms.is_none());
+            let placement = Placement::new(cluster.view.clone(), cluster.lapse_at.is_none());
             self.shard.placed(self.io.now, &placement, &mut self.io);
         }
     }
@@ -173,9 +174,9 @@ impl<D: Driver> Turn<D> {
     pub(crate) fn check_lease(&mut self) {
         let Some(cluster) = &mut self.cluster else { return };
         let left_ms = cluster.until_boot_ms.saturating_sub(clock::boot_ms());
-        let lapse_ms = (left_ms > 0).then(|| self.io.now.mono_ms.saturating_add(left_ms));
-        let has_lease = lapse_ms.is_some();
-        let had_lease = mem::replace(&mut cluster.lapse_ms, lapse_ms).is_some();
+        let lapse_at = (left_ms > 0).then(|| self.io.now.mono.saturating_add(left_ms));
+        let has_lease = lapse_at.is_some();
+        let had_lease = mem::replace(&mut cluster.lapse_at, lapse_at).is_some();
 
         cluster.has_joined |= has_lease;
         if has_lease != had_lease {

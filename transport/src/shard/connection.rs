@@ -28,6 +28,7 @@ use crate::shard::logins::Progress;
 use crate::shard::schedule::{Account, Tenant};
 use crate::shard::sockets::Socket;
 use bytes::{Bytes, BytesMut};
+use drover_common::time::MonoTime;
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
 use std::net::SocketAddr;
@@ -71,11 +72,11 @@ pub(crate) enum Node {
 pub(crate) struct PendingHandshake {
     pub(crate) handshaker: Arc<dyn Handshaker>,
     /// When the socket was accepted, plus the time for which its opening has waited for the shard.
-    pub(crate) accepted_ms: u64,
+    pub(crate) accepted_at: MonoTime,
     /// When the handshake must be complete. The time for which its opening has waited is added here too.
-    pub(crate) deadline_ms: u64,
-    /// Until when its opening may wait for the shard. Meanwhile `deadline_ms` does not apply.
-    pub(crate) wait_until_ms: u64,
+    pub(crate) deadline: MonoTime,
+    /// Until when its opening may wait for the shard. Meanwhile `deadline` does not apply.
+    pub(crate) wait_until: MonoTime,
     pub(crate) progress: Progress,
     pub(crate) peer: SocketAddr,
     /// Bytes of the handshake that earlier attempts have already scanned.
@@ -257,24 +258,24 @@ impl<S> Conn<S> {
     /// On a byte stream that carries MEDIA, puts a numbered ping ahead of the next write if one is due. Its pong confirms
     /// that the bytes before the ping have arrived.
     #[inline]
-    pub(crate) fn ask_for_confirmation(&mut self, now_ms: u64) {
+    pub(crate) fn ask_for_confirmation(&mut self, now: MonoTime) {
         if let Some(limit) = &mut self.unsent_limit
-            && limit.unconfirmed.wants_ping(now_ms)
+            && limit.unconfirmed.wants_ping(now)
             && let Some(ping) = self.framer.numbered_ping_frame(limit.unconfirmed.next_number())
         {
             self.outbox.put_first(ping);
-            limit.unconfirmed.pinged(self.outbox.first_bytes(), now_ms);
+            limit.unconfirmed.pinged(self.outbox.first_bytes(), now);
         }
     }
 
     /// Tells the limit on unconfirmed output if the peer is sending a long message, behind which its pongs wait.
     #[inline]
-    pub(crate) fn note_upload(&mut self, now_ms: u64) {
+    pub(crate) fn note_upload(&mut self, now: MonoTime) {
         if self.unsent_limit.is_some()
             && self.is_mid_message()
             && let Some(limit) = &mut self.unsent_limit
         {
-            limit.unconfirmed.heard(now_ms);
+            limit.unconfirmed.heard(now);
         }
     }
 

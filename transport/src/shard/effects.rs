@@ -150,11 +150,11 @@ impl<D: Driver> ConnectionEffects for ShardIo<D> {
         let has_ping_frame = conn.framer.ping_frame().is_some();
         self.sockets.mark_authenticated(socket);
         if is_new && matches!(socket, Socket::Channel(_)) {
-            let at_ms = self.now.mono_ms + self.shared.policy.dead_after_ms / 2;
-            self.timers.start(Deadline::Silence, at_ms, id);
+            let at = self.now.mono + self.shared.policy.dead_after_ms / 2;
+            self.timers.start(Deadline::Silence, at, id);
         }
         if is_new && has_ping_frame {
-            self.schedule_keep_alive(id, self.now.mono_ms);
+            self.schedule_keep_alive(id, self.now.mono);
         }
     }
 
@@ -231,9 +231,9 @@ impl<D: Driver> StreamEffects for ShardIo<D> {
         let is_sent = self
             .sockets
             .of(channel)
-            .datagram(channel.id, message, self.now.mono_ms);
+            .datagram(channel.id, message, self.now.mono);
         if is_sent {
-            self.meters.sent(id, message.len(), self.now.mono_ms);
+            self.meters.sent(id, message.len(), self.now.mono);
             self.metrics.messages_out.add(1);
         }
         is_sent
@@ -265,7 +265,7 @@ impl<D: Driver> TenantEffects for ShardIo<D> {
         if !is_within_share {
             // This client is refused. Have the shards probe for dead connections and close them, so that there may be
             // room when it tries again.
-            self.shared.make_room(permit.limit(), self.now.mono_ms);
+            self.shared.make_room(permit.limit(), self.now.mono);
         }
         is_within_share
     }

@@ -2,6 +2,7 @@
 //! any effect. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, cost};
@@ -320,7 +321,7 @@ impl Shard {
 
     pub(crate) fn end_of_turn<E: Effects>(&mut self, _now: Now, _fx: &mut E) {}
 
-    pub(crate) fn next_wake_ms(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<MonoTime> {
         None
     }
 

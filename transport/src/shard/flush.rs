@@ -70,17 +70,17 @@ impl<D: Driver> ShardIo<D> {
         }
         if conn.blocked {
             let queued = self.shared.count_queued(conn);
-            self.meters.queued(id, queued, self.now.mono_ms);
+            self.meters.queued(id, queued, self.now.mono);
             return None;
         }
 
-        conn.note_upload(self.now.mono_ms);
+        conn.note_upload(self.now.mono);
         let shed = match &mut conn.unsent_limit {
-            Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono_ms),
-            None => conn.outbox.expire_media(self.now.mono_ms),
+            Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono),
+            None => conn.outbox.expire_media(self.now.mono),
         };
         self.metrics.count_drops(&shed);
-        conn.ask_for_confirmation(self.now.mono_ms);
+        conn.ask_for_confirmation(self.now.mono);
         Some(Flush::of(id))
     }
 
@@ -122,12 +122,12 @@ impl<D: Driver> ShardIo<D> {
             } else {
                 conn.blocked.then_some(Reason::Window)
             };
-            limit.sent(bytes, limit.waits_for.is_some(), self.now.mono_ms);
+            limit.sent(bytes, limit.waits_for.is_some(), self.now.mono);
             if limit.had_durable() {
-                limit.wrote_durable(bytes, self.now.mono_ms);
+                limit.wrote_durable(bytes, self.now.mono);
             }
             // Note whether durable messages are stalled, in which case media gives way to them in a later write.
-            limit.after_write(&conn.outbox, self.now.mono_ms);
+            limit.after_write(&conn.outbox, self.now.mono);
             conn.outbox.share_path(bytes, conn.outbox.has_durable());
             // The round-trip time matters only on a slow path and costs system calls, so it is read once, when the
             // socket first fills. If it is unknown, 0 leaves the minimum size of a write at its default.
@@ -135,12 +135,12 @@ impl<D: Driver> ShardIo<D> {
                 limit.rtt_ms = Some(self.sockets.rtt_ms(conn.socket).unwrap_or(0));
             }
         }
-        self.meters.sent(flush.id, bytes, self.now.mono_ms);
+        self.meters.sent(flush.id, bytes, self.now.mono);
 
         // Put a ping ahead of the next round's write if one is due, which happens only on a connection with MEDIA. Its
         // pong confirms that the output so far has arrived.
         if !conn.blocked && !conn.outbox.is_empty() {
-            conn.ask_for_confirmation(self.now.mono_ms);
+            conn.ask_for_confirmation(self.now.mono);
         }
         if !conn.blocked && conn.can_write() {
             if flush.bytes_left > 0 {
@@ -169,7 +169,7 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         let queued = self.shared.count_queued(conn);
-        self.meters.queued(id, queued, self.now.mono_ms);
+        self.meters.queued(id, queued, self.now.mono);
 
         if conn.awaits_room && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
             conn.awaits_room = false;

@@ -64,7 +64,7 @@ impl<D: Driver> Turn<D> {
         if let Some(forwarder) = &mut self.forwarder
             && forwarder.has(conn)
         {
-            return forwarder.event(now.mono_ms, conn, event, io);
+            return forwarder.event(now.mono, conn, event, io);
         }
 
         let event = match event {
@@ -227,7 +227,7 @@ impl<D: Driver> Turn<D> {
         });
         self.io
             .meters
-            .insert(id, Meter::new(joining.carrier, self.io.now.mono_ms));
+            .insert(id, Meter::new(joining.carrier, self.io.now.mono));
         self.io.metrics.sockets.add(1);
 
         let multiplexer = self.io.sockets.of(channel);

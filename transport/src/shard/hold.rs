@@ -6,6 +6,7 @@
 //! [pressure](super::pressure) decides how far off that is.
 
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::ConnId;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
@@ -26,30 +27,29 @@ const RELEASES_MAX: usize = 64;
 /// would starve when other work makes the turns long.
 const OVERDUE_MS: u64 = 4;
 
-/// The MEDIA frames that one shard holds back, so that several for one recipient leave in one write. Times are
-/// monotonic milliseconds.
+/// The MEDIA frames that one shard holds back, so that several for one recipient leave in one write.
 pub(crate) struct MediaHold {
     /// The longest time for which a frame is held at full pressure.
     budget_ms_max: u64,
     /// The longest time for which a frame is held at present.
     budget_ms: u64,
     /// When idle recipients were last forgotten.
-    swept_ms: u64,
+    swept_at: MonoTime,
     /// The connections for which a frame was offered recently while the shard was loaded, whether or not it was held.
     recipients: HashMap<ConnId, Recipient>,
     /// When each recipient's held frames are due, in the order of their arrival. Just after the budget has fallen, a
     /// frame may thus wait for the former one. An entry is not removed if its frames are sent early, so it may be stale.
-    deadlines: VecDeque<(u64, ConnId)>,
+    deadlines: VecDeque<(MonoTime, ConnId)>,
 }
 
 #[derive(Default)]
 struct Recipient {
-    last_frame_ms: Option<u64>,
+    last_frame_at: Option<MonoTime>,
     /// Frames for this recipient are held back only until this time. It is extended whenever two frames arrive within
     /// `budget_ms` of each other, since those could share a write. In a call with two participants, frames never arrive
     /// that close together, so holding one would gain nothing.
-    gains_until_ms: u64,
-    due_ms: u64,
+    gains_until: MonoTime,
+    due_at: MonoTime,
     frames: Vec<Bytes>,
 }
 
@@ -59,7 +59,7 @@ impl MediaHold {
         Self {
             budget_ms_max,
             budget_ms: 0,
-            swept_ms: 0,
+            swept_at: MonoTime::ZERO,
             recipients: HashMap::new(),
             deadlines: VecDeque::new(),
         }
@@ -72,36 +72,36 @@ impl MediaHold {
 
     /// Offers a frame for recipient `id`, and returns whether it is held. If not, the caller must first send the frames
     /// that [`Self::take`] returns, and then this one.
-    pub(crate) fn offer(&mut self, id: ConnId, frame: &Bytes, now_ms: u64) -> bool {
-        self.forget_idle(now_ms);
+    pub(crate) fn offer(&mut self, id: ConnId, frame: &Bytes, now: MonoTime) -> bool {
+        self.forget_idle(now);
         if self.budget_ms == 0 {
             return false;
         }
 
         let recipient = self.recipients.entry(id).or_default();
-        let due_ms = now_ms.saturating_add(self.budget_ms);
-        let last_frame_ms = recipient.last_frame_ms.replace(now_ms);
-        if last_frame_ms.is_some_and(|last_ms| now_ms - last_ms <= self.budget_ms) {
-            recipient.gains_until_ms = due_ms.saturating_add(MEMORY_MS);
+        let due_at = now.saturating_add(self.budget_ms);
+        let last_frame_at = recipient.last_frame_at.replace(now);
+        if last_frame_at.is_some_and(|last_at| now - last_at <= self.budget_ms) {
+            recipient.gains_until = due_at.saturating_add(MEMORY_MS);
         }
-        if now_ms >= recipient.gains_until_ms || recipient.frames.len() == FRAMES_MAX {
+        if now >= recipient.gains_until || recipient.frames.len() == FRAMES_MAX {
             return false;
         }
 
         if recipient.frames.is_empty() {
-            recipient.due_ms = due_ms;
-            self.deadlines.push_back((due_ms, id));
+            recipient.due_at = due_at;
+            self.deadlines.push_back((due_at, id));
         }
         recipient.frames.push(frame.clone());
         true
     }
 
     /// Once in [`MEMORY_MS`], forgets the recipients that have had no frame since the last time.
-    fn forget_idle(&mut self, now_ms: u64) {
-        if now_ms - self.swept_ms >= MEMORY_MS {
-            let since_ms = mem::replace(&mut self.swept_ms, now_ms);
+    fn forget_idle(&mut self, now: MonoTime) {
+        if now - self.swept_at >= MEMORY_MS {
+            let since = mem::replace(&mut self.swept_at, now);
             self.recipients.retain(|_, recipient| {
-                !recipient.frames.is_empty() || recipient.last_frame_ms >= Some(since_ms)
+                !recipient.frames.is_empty() || recipient.last_frame_at >= Some(since)
             });
         }
     }
@@ -117,22 +117,22 @@ impl MediaHold {
     }
 
     /// The earliest time at which frames may be due.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.deadlines.front().map(|(due_ms, _)| *due_ms)
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
+        self.deadlines.front().map(|(due_at, _)| *due_at)
     }
 
     /// Takes the frames of one recipient whose deadline has passed. `released` is the number of recipients already
     /// taken in this turn; from [`RELEASES_MAX`] on, only frames that are [`OVERDUE_MS`] late are taken.
-    pub(crate) fn take_due(&mut self, now_ms: u64, released: usize) -> Option<(ConnId, Vec<Bytes>)> {
-        let due_by_ms = if released < RELEASES_MAX {
-            now_ms
+    pub(crate) fn take_due(&mut self, now: MonoTime, released: usize) -> Option<(ConnId, Vec<Bytes>)> {
+        let due_by = if released < RELEASES_MAX {
+            now
         } else {
-            now_ms.checked_sub(OVERDUE_MS)?
+            now.checked_sub(OVERDUE_MS)?
         };
 
-        while let Some((_, id)) = self.deadlines.pop_front_if(|(due_ms, _)| *due_ms <= due_by_ms) {
+        while let Some((_, id)) = self.deadlines.pop_front_if(|(due_at, _)| *due_at <= due_by) {
             if let Some(recipient) = self.recipients.get_mut(&id)
-                && recipient.due_ms <= due_by_ms
+                && recipient.due_at <= due_by
                 && !recipient.frames.is_empty()
             {
                 return Some((id, mem::take(&mut recipient.frames)));
@@ -161,27 +161,27 @@ mod tests {
     fn run(hold: &mut MediaHold, calls: u64, size: u64, times_ms: Range<u64>) -> (f64, u64) {
         let (mut frames, mut writes, mut longest_ms) = (0, 0, 0);
         let mut newest = HashMap::new();
-        for now_ms in times_ms {
+        for now in times_ms.map(MonoTime::from_ms) {
             let mut write = |id, written: Vec<Bytes>| {
                 writes += 1;
                 for frame in written {
-                    let sent_ms = u64::from_be_bytes(frame[..].try_into().unwrap());
-                    assert!(newest.insert(id, sent_ms) < Some(sent_ms));
-                    longest_ms = longest_ms.max(now_ms - sent_ms);
+                    let sent_at = MonoTime::from_ms(u64::from_be_bytes(frame[..].try_into().unwrap()));
+                    assert!(newest.insert(id, sent_at) < Some(sent_at));
+                    longest_ms = longest_ms.max(now - sent_at);
                     frames += 1;
                 }
             };
-            let frame = Bytes::copy_from_slice(&now_ms.to_be_bytes());
-            for call in (0..calls).filter(|call| (now_ms + call) % (20 / size) == 0) {
-                let sender = (now_ms + call) / (20 / size) % size;
+            let frame = Bytes::copy_from_slice(&now.as_ms().to_be_bytes());
+            for call in (0..calls).filter(|call| (now.as_ms() + call) % (20 / size) == 0) {
+                let sender = (now.as_ms() + call) / (20 / size) % size;
                 for place in (0..size).filter(|place| *place != sender) {
                     let id = conn(call * size + place);
-                    if !hold.offer(id, &frame, now_ms) {
+                    if !hold.offer(id, &frame, now) {
                         write(id, [hold.take(id), vec![frame.clone()]].concat());
                     }
                 }
             }
-            while let Some((id, held)) = hold.take_due(now_ms, 0) {
+            while let Some((id, held)) = hold.take_due(now, 0) {
                 write(id, held);
             }
         }
@@ -209,7 +209,7 @@ mod tests {
         for (budget_ms, fraction, size) in [(BUDGET_MS, 0.0, 5), (BUDGET_MS, 1.0, 2), (0, 1.0, 5)] {
             let mut hold = under_pressure(budget_ms, fraction);
             assert_eq!(run(&mut hold, 80, size, 0..400), (1.0, 0));
-            assert_eq!(hold.next_ms(), None);
+            assert_eq!(hold.next_due(), None);
         }
     }
 
@@ -221,31 +221,37 @@ mod tests {
         hold.set_pressure(0.0);
         assert!(run(&mut hold, 20, 5, 300..600).1 <= BUDGET_MS);
         assert_eq!(run(&mut hold, 20, 5, 600..700), (1.0, 0));
-        assert!(hold.recipients.is_empty() && hold.next_ms().is_none());
+        assert!(hold.recipients.is_empty() && hold.next_due().is_none());
     }
 
     #[test]
     fn frames_that_leave_early_take_their_deadline_along() {
         let (mut hold, id, frame) = (under_pressure(BUDGET_MS, 1.0), conn(1), Bytes::new());
-        assert!(!hold.offer(id, &frame, 10), "nothing is known of its frames yet");
-        assert!((0..FRAMES_MAX).all(|_| hold.offer(id, &frame, 10)));
-        assert!(!hold.offer(id, &frame, 11));
+        assert!(
+            !hold.offer(id, &frame, MonoTime::from_ms(10)),
+            "nothing is known of its frames yet"
+        );
+        assert!((0..FRAMES_MAX).all(|_| hold.offer(id, &frame, MonoTime::from_ms(10))));
+        assert!(!hold.offer(id, &frame, MonoTime::from_ms(11)));
         assert_eq!(hold.take(id).len(), FRAMES_MAX);
-        assert!(hold.offer(id, &frame, 12));
-        assert_eq!((hold.take_due(16, 0), hold.next_ms()), (None, Some(17)));
-        assert_eq!(hold.take_due(17, 0), Some((id, vec![frame])));
+        assert!(hold.offer(id, &frame, MonoTime::from_ms(12)));
+        assert_eq!(
+            (hold.take_due(MonoTime::from_ms(16), 0), hold.next_due()),
+            (None, Some(MonoTime::from_ms(17)))
+        );
+        assert_eq!(hold.take_due(MonoTime::from_ms(17), 0), Some((id, vec![frame])));
     }
 
     #[test]
     fn a_turn_releases_a_limited_number_unless_they_are_overdue() {
         let mut hold = under_pressure(BUDGET_MS, 1.0);
         for slot in (0..200).flat_map(|slot| [slot; 2]) {
-            hold.offer(conn(slot), &Bytes::new(), 10);
+            hold.offer(conn(slot), &Bytes::new(), MonoTime::from_ms(10));
         }
-        let mut turn = |now_ms| (0..).map_while(|n| hold.take_due(now_ms, n)).count();
-        let due_ms = 10 + BUDGET_MS;
-        assert_eq!(turn(due_ms), RELEASES_MAX);
-        assert_eq!(turn(due_ms + OVERDUE_MS - 1), RELEASES_MAX);
-        assert_eq!(turn(due_ms + OVERDUE_MS), 200 - 2 * RELEASES_MAX);
+        let mut turn = |now| (0..).map_while(|n| hold.take_due(now, n)).count();
+        let due_at = MonoTime::from_ms(10) + BUDGET_MS;
+        assert_eq!(turn(due_at), RELEASES_MAX);
+        assert_eq!(turn(due_at + OVERDUE_MS - 1), RELEASES_MAX);
+        assert_eq!(turn(due_at + OVERDUE_MS), 200 - 2 * RELEASES_MAX);
     }
 }

@@ -72,7 +72,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
         self.io.metrics.bytes_in.add(data.len() as u64);
-        self.io.meters.received(id, data.len(), self.io.now.mono_ms);
+        self.io.meters.received(id, data.len(), self.io.now.mono);
         self.input(id, data);
     }
 
@@ -96,7 +96,7 @@ impl<D: Driver> Turn<D> {
             return;
         }
 
-        conn.liveness.on_receive(self.io.now.mono_ms);
+        conn.liveness.on_receive(self.io.now.mono);
         // Every receive counts against the share, even one that is only buffered.
         let is_within_share = conn.account.receive(self.io.metrics.turns.get());
         if !is_within_share || !conn.is_open() || conn.paused {
@@ -175,7 +175,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
         conn.has_eof = true;
-        if conn.has_given_up(self.io.now.mono_ms) {
+        if conn.has_given_up(self.io.now.mono) {
             self.io.end(id, Cause::RelayOverloaded);
             return;
         }
@@ -204,7 +204,7 @@ impl<D: Driver> Turn<D> {
         };
 
         conn.peer = PeerState::Left;
-        if conn.was_cut_while_idle(self.io.now.mono_ms) {
+        if conn.was_cut_while_idle(self.io.now.mono) {
             self.io.report_end(id, Cause::ConnectionLost);
         }
         self.deliver(id, ClientEvent::Left);
@@ -421,7 +421,7 @@ impl<D: Driver> Turn<D> {
     pub(crate) fn out_of_band(&mut self, id: ConnId, item: Item) {
         if let Item::Message(message) = &item {
             let bytes = message.payload().len();
-            self.io.meters.received(id, bytes, self.io.now.mono_ms);
+            self.io.meters.received(id, bytes, self.io.now.mono);
         }
 
         self.charged(id, |turn| {

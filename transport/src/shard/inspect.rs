@@ -91,10 +91,7 @@ impl<D: Driver> Turn<D> {
     fn offer_all(&self, rank: &mut Rank, indexes: impl Iterator<Item = u32>) {
         for index in indexes {
             if let Some(meter) = self.meter(index, &rank.query.protocols) {
-                rank.offer(
-                    index,
-                    meter.traffic(self.io.now.mono_ms).figure(rank.query.ranking),
-                );
+                rank.offer(index, meter.traffic(self.io.now.mono).figure(rank.query.ranking));
             }
         }
     }
@@ -137,8 +134,8 @@ impl<D: Driver> Turn<D> {
             protocol: self.shard.speaks(id),
             realm: self.shard.realm_of(id),
             carrier: meter.carrier?,
-            age_s: meter.age_s(self.io.now.mono_ms),
-            traffic: meter.traffic(self.io.now.mono_ms),
+            age_s: meter.age_s(self.io.now.mono),
+            traffic: meter.traffic(self.io.now.mono),
         })
     }
 }

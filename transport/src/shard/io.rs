@@ -127,7 +127,7 @@ impl<D: Driver> ShardIo<D> {
         let context = Context {
             shards: &*self.shared,
             metrics: &self.metrics,
-            now_ms: self.now.mono_ms,
+            now: self.now.mono,
             is_saturated: self.is_saturated,
             draining: self.draining || self.refuses_clients,
             why_draining: self.why_draining(),

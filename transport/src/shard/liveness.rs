@@ -9,6 +9,7 @@ use crate::limits::connections::ConnectionLimit;
 use crate::shard::io::ShardIo;
 use crate::shard::sockets::Socket;
 use crate::shard::timers::Deadline;
+use drover_common::time::MonoTime;
 use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::{Cause, ConnId};
@@ -44,17 +45,18 @@ const BACKLOG_SAMPLE_MS: u64 = 250;
 /// The times and flags that track whether a connection's peer is alive.
 #[derive(Default)]
 pub(crate) struct Liveness {
-    pub(super) received_ms: u64,
+    pub(super) received_at: MonoTime,
     /// Time of the last known TCP acknowledgement from the peer or its proxy.
-    acked_ms: u64,
-    pub(super) written_ms: u64,
+    acked_at: MonoTime,
+    pub(super) written_at: MonoTime,
     /// The earliest time at which the connection may be probed.
-    probe_from_ms: u64,
+    probe_from: MonoTime,
     /// The unsent bytes in the kernel's send buffer at the last sample, plus the bytes written since.
     unsent: usize,
     /// A [`Deadline::Backlog`] is pending.
     sampling: bool,
-    /// The time by which the peer must answer a probe. `None` if no probe is outstanding.
+    /// The time by which the peer must answer a probe. `None` if no probe is outstanding. It is not a [`MonoTime`],
+    /// whose `Option` would take another word in every connection.
     probe_deadline_ms: Option<NonZeroU64>,
     /// A [`Deadline::Silence`] is pending, to check whether the peer acknowledges the data that was written to its TCP
     /// socket.
@@ -75,13 +77,13 @@ impl Liveness {
     /// The time of the next check for unacknowledged TCP data. It is normally when the peer will have been silent for
     /// `dead_after_ms`, but between a sixth and a half of `dead_after_ms` from now. The upper bound lets the check turn
     /// off `TCP_USER_TIMEOUT` before that timeout drops a live peer whose receive window stays closed.
-    fn next_check_ms(&self, now_ms: u64, dead_after_ms: u64) -> u64 {
-        (self.received_ms.max(self.acked_ms) + dead_after_ms)
-            .clamp(now_ms + dead_after_ms / 6, now_ms + dead_after_ms / 2)
+    fn next_check(&self, now: MonoTime, dead_after_ms: u64) -> MonoTime {
+        (self.received_at.max(self.acked_at) + dead_after_ms)
+            .clamp(now + dead_after_ms / 6, now + dead_after_ms / 2)
     }
 
-    pub(crate) fn on_receive(&mut self, now_ms: u64) {
-        self.received_ms = now_ms;
+    pub(crate) fn on_receive(&mut self, now: MonoTime) {
+        self.received_at = now;
         self.probe_deadline_ms = None;
     }
 }
@@ -94,7 +96,7 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         let life = &mut conn.liveness;
-        let now_ms = self.now.mono_ms;
+        let now = self.now.mono;
 
         if has_written {
             // TCP keep-alive does not run while data is unacknowledged, so a write starts a check of our own. Before
@@ -103,16 +105,16 @@ impl<D: Driver> ShardIo<D> {
                 && matches!(conn.socket, Socket::Stream(_))
                 && !mem::replace(&mut life.watching, true)
             {
-                let at_ms = life.next_check_ms(now_ms, self.shared.policy.dead_after_ms);
-                self.timers.start(Deadline::Silence, at_ms, id);
+                let at = life.next_check(now, self.shared.policy.dead_after_ms);
+                self.timers.start(Deadline::Silence, at, id);
             }
 
-            life.written_ms = now_ms;
+            life.written_at = now;
             // A full socket that takes bytes again shows that its peer reads, so the peer needs no probe for a while.
             // The protocol is told too, with `ClientEvent::Progress`, so that its timeouts spare a slow reader.
             if life.was_blocked {
-                life.on_receive(now_ms);
-                life.probe_from_ms = now_ms + PROBE_AGAIN_MS;
+                life.on_receive(now);
+                life.probe_from = now + PROBE_AGAIN_MS;
                 self.deferred.push(ConnEvent::Progressed, id);
             }
         }
@@ -123,16 +125,14 @@ impl<D: Driver> ShardIo<D> {
         let is_waiting = (conn.blocked && conn.authenticated) || conn.awaits_confirmation();
         if is_waiting && !conn.liveness.retrying {
             conn.liveness.retrying = true;
-            self.timers
-                .start(Deadline::RetryWrite, now_ms + RETRY_WRITE_MS, id);
+            self.timers.start(Deadline::RetryWrite, now + RETRY_WRITE_MS, id);
         }
 
         // The frames that a pause holds back must leave after it, even if no further frame comes.
         if let Some(limit) = &conn.unsent_limit
-            && let Some(due_ms) = limit.unconfirmed.pause_due_ms()
+            && let Some(due_at) = limit.unconfirmed.pause_due_at()
         {
-            self.timers
-                .start(Deadline::RetryWrite, due_ms.max(now_ms + 1), id);
+            self.timers.start(Deadline::RetryWrite, due_at.max(now + 1), id);
         }
     }
 
@@ -181,7 +181,7 @@ impl<D: Driver> ShardIo<D> {
 
         let life = &mut conn.liveness;
         if life.sampling && unsent < life.unsent {
-            life.on_receive(self.now.mono_ms);
+            life.on_receive(self.now.mono);
             // The protocol has timeouts of its own, and learns of this through `ClientEvent::Progress`.
             self.deferred.push(ConnEvent::Progressed, id);
         }
@@ -190,19 +190,19 @@ impl<D: Driver> ShardIo<D> {
         life.sampling = unsent > 0;
         if life.sampling {
             self.timers
-                .start(Deadline::Backlog, self.now.mono_ms + BACKLOG_SAMPLE_MS, id);
+                .start(Deadline::Backlog, self.now.mono + BACKLOG_SAMPLE_MS, id);
         }
     }
 
     /// Drops a peer that has been silent for too long, or schedules the next check.
     pub(crate) fn check_silence(&mut self, id: ConnId) {
-        let next_ms = match self.conns.get(id).map(|conn| conn.socket) {
+        let next_due = match self.conns.get(id).map(|conn| conn.socket) {
             Some(Socket::Stream(socket)) => self.check_tcp(id, socket),
             Some(Socket::Channel(_)) => self.check_channel(id),
             None => None,
         };
-        if let Some(at_ms) = next_ms {
-            self.timers.start(Deadline::Silence, at_ms, id);
+        if let Some(at) = next_due {
+            self.timers.start(Deadline::Silence, at, id);
         }
     }
 
@@ -210,8 +210,8 @@ impl<D: Driver> ShardIo<D> {
     /// to check again, or `None` if no further check is needed. The kernel's `TCP_USER_TIMEOUT` cannot do this job,
     /// because that timeout restarts at a write. That timeout would also wrongly drop a live reader whose receive
     /// window stays closed, as happens behind a proxy with a large buffer.
-    fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<u64> {
-        let now_ms = self.now.mono_ms;
+    fn check_tcp(&mut self, id: ConnId, socket: D::Socket) -> Option<MonoTime> {
+        let now = self.now.mono;
         let dead_after_ms = self.shared.policy.dead_after_ms;
         let state = self.sockets.driver.with_descriptor(socket, |socket| {
             let state = tcp_state::of(socket)?;
@@ -229,22 +229,22 @@ impl<D: Driver> ShardIo<D> {
         }
 
         life.watching = state.is_unacknowledged || state.unsent > 0;
-        life.acked_ms = now_ms.saturating_sub(state.silent_ms);
-        life.watching.then(|| life.next_check_ms(now_ms, dead_after_ms))
+        life.acked_at = now.saturating_sub(state.silent_ms);
+        life.watching.then(|| life.next_check(now, dead_after_ms))
     }
 
     /// Checks a channel: a connection that is carried by a UDP listener or a link from another node. Pings the peer if
     /// it has been silent for half of the allowed time, and returns when to check again. The kernel sends no
     /// keep-alives for a channel, so these checks begin as soon as it has authenticated.
-    fn check_channel(&mut self, id: ConnId) -> Option<u64> {
-        let now_ms = self.now.mono_ms;
+    fn check_channel(&mut self, id: ConnId) -> Option<MonoTime> {
+        let now = self.now.mono;
         let half_ms = self.shared.policy.dead_after_ms / 2;
-        let ask_ms = self.conns.get(id)?.liveness.received_ms + half_ms;
-        if now_ms < ask_ms {
-            return Some(ask_ms);
+        let ask_at = self.conns.get(id)?.liveness.received_at + half_ms;
+        if now < ask_at {
+            return Some(ask_at);
         }
         self.drop_unless_ping_answered(id, half_ms);
-        Some(now_ms + half_ms)
+        Some(now + half_ms)
     }
 
     fn drop_dead(&mut self, id: ConnId) {
@@ -272,22 +272,22 @@ impl<D: Driver> ShardIo<D> {
         };
 
         // An earlier probe that is still unanswered keeps its deadline.
-        let by_ms = self.now.mono_ms + within_ms;
+        let by = self.now.mono + within_ms;
         let life = &mut conn.liveness;
         life.probe_deadline_ms = life
             .probe_deadline_ms
             .into_iter()
-            .chain(NonZeroU64::new(by_ms))
+            .chain(NonZeroU64::new(by.as_ms()))
             .min();
-        self.timers.start(Deadline::Probe, by_ms, id);
+        self.timers.start(Deadline::Probe, by, id);
     }
 
     /// Schedules [`Self::keep_alive`] for one ping interval after the connection was last written to.
-    pub(crate) fn schedule_keep_alive(&mut self, id: ConnId, written_ms: u64) {
+    pub(crate) fn schedule_keep_alive(&mut self, id: ConnId, written_at: MonoTime) {
         let interval_ms = self.shared.policy.ping_interval_ms;
         let step_ms = (interval_ms / KEEP_ALIVE_STEPS).max(1);
-        let at_ms = (written_ms + interval_ms).next_multiple_of(step_ms);
-        self.timers.start(Deadline::KeepAlive, at_ms, id);
+        let at = MonoTime::from_ms((written_at + interval_ms).as_ms().next_multiple_of(step_ms));
+        self.timers.start(Deadline::KeepAlive, at, id);
     }
 
     /// Pings the connection if it was sent nothing for the ping interval and has nothing queued, and schedules the next check.
@@ -295,24 +295,24 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get(id) else {
             return;
         };
-        let now_ms = self.now.mono_ms;
-        let written_ms = conn.liveness.written_ms;
-        if now_ms < written_ms + self.shared.policy.ping_interval_ms {
-            self.schedule_keep_alive(id, written_ms);
+        let now = self.now.mono;
+        let written_at = conn.liveness.written_at;
+        if now < written_at + self.shared.policy.ping_interval_ms {
+            self.schedule_keep_alive(id, written_at);
             return;
         }
 
         if !conn.has_output() {
             self.own_ping(id);
         }
-        self.schedule_keep_alive(id, now_ms);
+        self.schedule_keep_alive(id, now);
     }
 
     /// Looks for dead connections among those that count against `limit`. Examines [`PROBE_CANDIDATES_MAX`] of the
     /// shard's connections, continuing where the last call stopped, and pings up to [`PROBES_MAX`] authenticated ones
     /// that have been silent the longest.
     pub(crate) fn probe(&mut self, limit: &Arc<ConnectionLimit>) {
-        let now_ms = self.now.mono_ms;
+        let now = self.now.mono;
         let examined = self
             .conns
             .next_ids(&mut self.next_probed_index, PROBE_CANDIDATES_MAX);
@@ -322,11 +322,11 @@ impl<D: Driver> ShardIo<D> {
             let can_ping = matches!(conn.socket, Socket::Channel(_)) || conn.framer.ping_frame().is_some();
             // A ping would wait behind queued output. A connection with output is therefore probed only if its peer has
             // shown no sign of life for `dead_after_ms`.
-            let is_stalled = conn.liveness.received_ms + self.shared.policy.dead_after_ms <= now_ms;
+            let is_stalled = conn.liveness.received_at + self.shared.policy.dead_after_ms <= now;
             let can_answer = can_ping && conn.accepts_input() && (!conn.has_output() || is_stalled);
-            let is_due = conn.authenticated && conn.liveness.probe_from_ms <= now_ms;
+            let is_due = conn.authenticated && conn.liveness.probe_from <= now;
             (can_answer && is_due && conn.permit.as_ref()?.belongs_to(limit))
-                .then_some((conn.liveness.received_ms, id))
+                .then_some((conn.liveness.received_at, id))
         };
 
         let mut silent: Vec<_> = examined.into_iter().filter_map(candidate).collect();
@@ -337,7 +337,7 @@ impl<D: Driver> ShardIo<D> {
         for (_, id) in silent.into_iter().take(PROBES_MAX) {
             self.drop_unless_ping_answered(id, PROBE_MS);
             if let Some(conn) = self.conns.get_mut(id) {
-                conn.liveness.probe_from_ms = now_ms + PROBE_AGAIN_MS;
+                conn.liveness.probe_from = now + PROBE_AGAIN_MS;
             }
         }
     }
@@ -349,7 +349,7 @@ impl<D: Driver> ShardIo<D> {
             && conn
                 .liveness
                 .probe_deadline_ms
-                .is_some_and(|by_ms| by_ms.get() <= self.now.mono_ms)
+                .is_some_and(|by_ms| MonoTime::from_ms(by_ms.get()) <= self.now.mono)
             && conn.accepts_input()
             && !conn.account.backlogged
         {

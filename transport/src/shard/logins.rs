@@ -17,6 +17,7 @@ use super::io::ShardIo;
 use super::schedule::Class;
 use super::turn::Turn;
 use crate::driver::Driver;
+use drover_common::time::MonoTime;
 use drover_engine::{Cause, ConnId};
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -33,28 +34,28 @@ pub(crate) enum Progress {
     /// The relay has not replied yet, and has handled all input so far.
     Unanswered,
     /// The connection is among the shard's [`Openings`], with this much input.
-    Waiting { since_ms: u64, bytes: usize },
+    Waiting { since: MonoTime, bytes: usize },
     /// The relay has replied.
     Begun,
 }
 
 /// The connections whose opening waits to be served, each with the time since when.
 #[derive(Default)]
-pub(crate) struct Openings(BTreeSet<(u64, ConnId)>);
+pub(crate) struct Openings(BTreeSet<(MonoTime, ConnId)>);
 
 impl Openings {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn is_overloaded(&self, now_ms: u64) -> bool {
+    fn is_overloaded(&self, now: MonoTime) -> bool {
         let oldest = self.0.first();
-        oldest.is_some_and(|(since_ms, _)| now_ms >= since_ms + OVERLOADED_AFTER_MS)
+        oldest.is_some_and(|(since, _)| now >= *since + OVERLOADED_AFTER_MS)
     }
 
     /// Takes out the opening to serve next.
-    fn pop(&mut self, now_ms: u64) -> Option<(u64, ConnId)> {
-        if self.is_overloaded(now_ms) {
+    fn pop(&mut self, now: MonoTime) -> Option<(MonoTime, ConnId)> {
+        if self.is_overloaded(now) {
             self.0.pop_last()
         } else {
             self.0.pop_first()
@@ -63,38 +64,38 @@ impl Openings {
 
     /// Takes a connection out of the queue, if it is in it.
     pub(crate) fn remove<S>(&mut self, id: ConnId, conn: &Conn<S>) {
-        if let Some(since_ms) = conn.opening_waits_since_ms() {
-            self.0.remove(&(since_ms, id));
+        if let Some(since) = conn.opening_waits_since() {
+            self.0.remove(&(since, id));
         }
     }
 }
 
 impl PendingHandshake {
     /// When the connection is to be closed, if nothing else happens. It can be later than the connection's timer.
-    pub(crate) fn ends_ms(&self) -> u64 {
+    pub(crate) fn ends_at(&self) -> MonoTime {
         match self.progress {
-            Progress::Waiting { .. } => self.wait_until_ms,
-            Progress::Unanswered | Progress::Begun => self.deadline_ms,
+            Progress::Waiting { .. } => self.wait_until,
+            Progress::Unanswered | Progress::Begun => self.deadline,
         }
     }
 }
 
 impl<S> Conn<S> {
-    fn opening_waits_since_ms(&self) -> Option<u64> {
+    fn opening_waits_since(&self) -> Option<MonoTime> {
         let Phase::Handshake(pending) = &self.phase else {
             return None;
         };
         match pending.progress {
-            Progress::Waiting { since_ms, .. } => Some(since_ms),
+            Progress::Waiting { since, .. } => Some(since),
             Progress::Unanswered | Progress::Begun => None,
         }
     }
 
     /// Whether the client has left while an overloaded shard kept its opening waiting. After a short wait its input is
     /// served all the same, since it may have closed only its own direction, and await an answer.
-    pub(crate) fn has_given_up(&self, now_ms: u64) -> bool {
-        let waits_since_ms = self.opening_waits_since_ms();
-        self.has_eof && waits_since_ms.is_some_and(|since_ms| now_ms >= since_ms + OVERLOADED_AFTER_MS)
+    pub(crate) fn has_given_up(&self, now: MonoTime) -> bool {
+        let waits_since = self.opening_waits_since();
+        self.has_eof && waits_since.is_some_and(|since| now >= since + OVERLOADED_AFTER_MS)
     }
 }
 
@@ -103,7 +104,7 @@ impl<D: Driver> ShardIo<D> {
     /// logins with clients that are not at fault.
     pub(crate) fn blame_overload(&self, cause: Cause) -> Cause {
         let is_limit_on_logins = matches!(cause, Cause::TooManyHandshakes | Cause::TooManyLoginsFromAddress);
-        if is_limit_on_logins && self.openings.is_overloaded(self.now.mono_ms) {
+        if is_limit_on_logins && self.openings.is_overloaded(self.now.mono) {
             return Cause::RelayOverloaded;
         }
         cause
@@ -130,9 +131,9 @@ impl<D: Driver> Turn<D> {
         };
         conn.account.backlogged = true;
 
-        let (since_ms, old_bytes) = match pending.progress {
-            Progress::Unanswered => (self.io.now.mono_ms, 0),
-            Progress::Waiting { since_ms, bytes } => (since_ms, bytes),
+        let (since, old_bytes) = match pending.progress {
+            Progress::Unanswered => (self.io.now.mono, 0),
+            Progress::Waiting { since, bytes } => (since, bytes),
             Progress::Begun => {
                 self.io.sockets.pause(conn.socket);
                 let no_tenant = None;
@@ -143,8 +144,8 @@ impl<D: Driver> Turn<D> {
         };
 
         let bytes = old_bytes + new_bytes;
-        pending.progress = Progress::Waiting { since_ms, bytes };
-        self.io.openings.0.insert((since_ms, id));
+        pending.progress = Progress::Waiting { since, bytes };
+        self.io.openings.0.insert((since, id));
         if bytes >= OPENING_BYTES_MAX {
             self.io.sockets.pause(conn.socket);
         }
@@ -157,8 +158,8 @@ impl<D: Driver> Turn<D> {
         let until = has_openings.then(|| Instant::now() + self.schedule.queue(Class::Fresh).budget());
         self.serve_queue(Class::Fresh);
 
-        while let Some((since_ms, id)) = self.io.openings.pop(self.io.now.mono_ms) {
-            self.serve_opening(id, since_ms);
+        while let Some((since, id)) = self.io.openings.pop(self.io.now.mono) {
+            self.serve_opening(id, since);
             self.run_deferred();
             if until.is_none_or(|until| Instant::now() >= until) {
                 break;
@@ -169,13 +170,13 @@ impl<D: Driver> Turn<D> {
         Class::Fresh.deferred(&self.io.metrics).add(waiting as u64);
     }
 
-    /// Handles an opening that has waited from `since_ms` on, unless its login can no longer finish.
-    fn serve_opening(&mut self, id: ConnId, since_ms: u64) {
-        let now_ms = self.io.now.mono_ms;
+    /// Handles an opening that has waited from `since` on, unless its login can no longer finish.
+    fn serve_opening(&mut self, id: ConnId, since: MonoTime) {
+        let now = self.io.now.mono;
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        if conn.has_given_up(now_ms) {
+        if conn.has_given_up(now) {
             self.io.end(id, Cause::RelayOverloaded);
             return;
         }
@@ -183,14 +184,14 @@ impl<D: Driver> Turn<D> {
         let Phase::Handshake(pending) = &mut conn.phase else {
             return;
         };
-        if now_ms >= pending.wait_until_ms {
+        if now >= pending.wait_until {
             self.io.end_late_handshake(id);
             return;
         }
 
-        let waited_ms = now_ms - since_ms;
-        pending.accepted_ms += waited_ms;
-        pending.deadline_ms += waited_ms;
+        let waited_ms = now - since;
+        pending.accepted_at += waited_ms;
+        pending.deadline += waited_ms;
         pending.progress = Progress::Unanswered;
         self.share(id);
 

@@ -28,7 +28,7 @@ impl<D: Driver> ShardIo<D> {
         }
 
         // Only the node with the client's socket holds frames back, or they would wait twice.
-        if conn.client_node == Node::This && self.hold.offer(id, message, self.now.mono_ms) {
+        if conn.client_node == Node::This && self.hold.offer(id, message, self.now.mono) {
             self.metrics.media_held.add(1);
         } else {
             self.release_media(id);
@@ -47,7 +47,7 @@ impl<D: Driver> ShardIo<D> {
     /// Queues the held MEDIA frames whose deadline has passed, for as many recipients as one turn may serve.
     pub(crate) fn release_due_media(&mut self) {
         let mut released = 0;
-        while let Some((id, messages)) = self.hold.take_due(self.now.mono_ms, released) {
+        while let Some((id, messages)) = self.hold.take_due(self.now.mono, released) {
             released += 1;
             for message in messages {
                 self.queue_media(id, message);
@@ -66,7 +66,7 @@ impl<D: Driver> ShardIo<D> {
         };
 
         let was_holding = limit.unconfirmed.is_holding();
-        limit.unconfirmed.answer_number(number, self.now.mono_ms);
+        limit.unconfirmed.answer_number(number, self.now.mono);
         if was_holding {
             self.mark_dirty(id);
         }
@@ -101,7 +101,7 @@ impl<D: Driver> ShardIo<D> {
             // For a channel, the multiplexer sees to that.
             if let Socket::Stream(socket) = conn.socket {
                 self.sockets.driver.keep_unsent_short(socket);
-                conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
+                conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono)));
             }
         }
 
@@ -113,15 +113,15 @@ impl<D: Driver> ShardIo<D> {
                 Bytes::copy_from_slice(&message)
             });
         }
-        let mut shed = conn.outbox.push_media(self.now.mono_ms, message);
+        let mut shed = conn.outbox.push_media(self.now.mono, message);
         if let Some(limit) = &mut conn.unsent_limit {
-            limit.note_shed(&mut shed, self.now.mono_ms);
+            limit.note_shed(&mut shed, self.now.mono);
         } else if shed != Drops::NONE
             && let Socket::Channel(channel) = conn.socket
         {
             self.sockets
                 .of(channel)
-                .media_shed(channel.id, &mut shed, self.now.mono_ms);
+                .media_shed(channel.id, &mut shed, self.now.mono);
         }
         if let Some(tls) = &conn.tls {
             tls.prefetch();

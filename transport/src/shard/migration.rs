@@ -84,7 +84,7 @@ impl<D: Driver> Turn<D> {
                     causes: self.io.metrics.causes.clone(),
                 });
                 if taken.is_err() {
-                    let cause = self.io.metrics.refused_tasks(self.io.now.mono_ms);
+                    let cause = self.io.metrics.refused_tasks(self.io.now.mono);
                     self.io.metrics.causes.turned_away(ConnPhase::Transfer, cause);
                 }
                 return;

@@ -12,6 +12,7 @@ use crate::limits::connections::ConnectionLimit;
 use crate::limits::half_open::HalfOpenLimit;
 use crate::limits::outbound::OutboundLimit;
 use drover_common::prometheus::Durations;
+use drover_common::time::MonoTime;
 use drover_media::LaneLimit;
 use drover_storage::Store;
 use std::any::Any;
@@ -65,8 +66,8 @@ impl Shards for Shared {
         self.limits.iter().map(|limit| limit.sockets()).sum()
     }
 
-    fn make_room(&self, limit: &Arc<ConnectionLimit>, now_ms: u64) {
-        if limit.probe_due(now_ms) {
+    fn make_room(&self, limit: &Arc<ConnectionLimit>, now: MonoTime) {
+        if limit.probe_due(now) {
             for mailbox in &self.mailboxes {
                 mailbox.post(ShardEvent::Probe(limit.clone()));
             }

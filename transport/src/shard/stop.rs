@@ -4,6 +4,7 @@
 //! failed, for the program to see.
 
 use crate::shard::mailbox::{Mailbox, ShardEvent};
+use drover_common::time::MonoTime;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -27,13 +28,13 @@ impl Stop {
     }
 
     /// Sets the monotonic time at which shards exit even if they have not drained.
-    pub(crate) fn set_deadline(&self, at_ms: u64) {
-        self.deadline_ms.fetch_min(at_ms, Ordering::AcqRel);
+    pub(crate) fn set_deadline(&self, at: MonoTime) {
+        self.deadline_ms.fetch_min(at.as_ms(), Ordering::AcqRel);
     }
 
-    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<MonoTime> {
         let at_ms = self.deadline_ms.load(Ordering::Acquire);
-        (at_ms != u64::MAX).then_some(at_ms)
+        (at_ms != u64::MAX).then_some(MonoTime::from_ms(at_ms))
     }
 
     /// Records that one shard has drained. The last one wakes the others.
@@ -46,9 +47,9 @@ impl Stop {
     }
 
     /// Whether shards should exit: all have drained, or the deadline has passed.
-    pub(crate) fn is_over(&self, mono_ms: u64) -> bool {
+    pub(crate) fn is_over(&self, mono: MonoTime) -> bool {
         self.drained.load(Ordering::Acquire) >= self.shards
-            || mono_ms >= self.deadline_ms.load(Ordering::Acquire)
+            || mono >= MonoTime::from_ms(self.deadline_ms.load(Ordering::Acquire))
     }
 
     /// Records that a shard exited unexpectedly.

@@ -1,5 +1,6 @@
 //! The transport's own deadlines. Timers are never cancelled: one that no longer applies is ignored when it expires.
 
+use drover_common::time::MonoTime;
 use drover_engine::ConnId;
 
 /// The kinds of deadline that the transport sets for a connection.
@@ -32,18 +33,18 @@ pub(crate) enum Deadline {
 pub(crate) struct Timers(drover_engine::core::Timers<(Deadline, ConnId)>);
 
 impl Timers {
-    pub(crate) fn start(&mut self, deadline: Deadline, at_ms: u64, conn: ConnId) {
-        self.0.add(at_ms, (deadline, conn));
+    pub(crate) fn start(&mut self, deadline: Deadline, at: MonoTime, conn: ConnId) {
+        self.0.add(at, (deadline, conn));
     }
 
     /// The earliest moment at which something may be due.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.0.next_ms()
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
+        self.0.next_due()
     }
 
     /// Removes and returns one expired deadline.
-    pub(crate) fn due(&mut self, now_ms: u64) -> Option<(Deadline, ConnId)> {
-        self.0.pop_due(now_ms).map(|(_, due)| due)
+    pub(crate) fn due(&mut self, now: MonoTime) -> Option<(Deadline, ConnId)> {
+        self.0.pop_due(now).map(|(_, due)| due)
     }
 }
 
@@ -55,11 +56,23 @@ mod tests {
     fn deadlines_come_due_in_order() {
         let conn = |slot| ConnId { slot, generation: 0 };
         let mut timers = Timers::default();
-        timers.start(Deadline::Handshake, 10_000, conn(1));
-        timers.start(Deadline::Linger, 1_000, conn(2));
-        assert_eq!((timers.due(999), timers.next_ms()), (None, Some(1_000)));
-        assert_eq!(timers.due(1_000), Some((Deadline::Linger, conn(2))));
-        assert_eq!(timers.due(10_000), Some((Deadline::Handshake, conn(1))));
-        assert_eq!((timers.due(99_999), timers.next_ms()), (None, None));
+        timers.start(Deadline::Handshake, MonoTime::from_ms(10_000), conn(1));
+        timers.start(Deadline::Linger, MonoTime::from_ms(1_000), conn(2));
+        assert_eq!(
+            (timers.due(MonoTime::from_ms(999)), timers.next_due()),
+            (None, Some(MonoTime::from_ms(1_000)))
+        );
+        assert_eq!(
+            timers.due(MonoTime::from_ms(1_000)),
+            Some((Deadline::Linger, conn(2)))
+        );
+        assert_eq!(
+            timers.due(MonoTime::from_ms(10_000)),
+            Some((Deadline::Handshake, conn(1)))
+        );
+        assert_eq!(
+            (timers.due(MonoTime::from_ms(99_999)), timers.next_due()),
+            (None, None)
+        );
     }
 }

@@ -30,6 +30,7 @@ use crate::shard::schedule::{Class, InputUsage, Schedule};
 use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_common::process::resources::cpu_quota;
+use drover_common::time::MonoTime;
 use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::store::Answer;
@@ -109,7 +110,7 @@ pub(crate) struct Turn<D: Driver> {
     media_writes: Duration,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
-    pub(crate) accept_suspended_until_ms: u64,
+    pub(crate) accept_suspended_until: MonoTime,
     /// This shard has reported to [`Stop`] that it is drained.
     drained: bool,
 }
@@ -141,7 +142,7 @@ impl<D: Driver> Turn<D> {
             awake: AwakeClock::default(),
             media_writes: Duration::ZERO,
             spare: SpareDescriptor::new(),
-            accept_suspended_until_ms: 0,
+            accept_suspended_until: MonoTime::ZERO,
             drained: false,
         }
     }
@@ -157,7 +158,7 @@ impl<D: Driver> Turn<D> {
         // In a cluster, the protocols must know from the start which slots this node owns.
         self.place();
 
-        while !self.stop.is_over(clock::mono_ms(ended)) {
+        while !self.stop.is_over(clock::mono(ended)) {
             self.wait(ended, delay)?;
 
             let began = Instant::now();
@@ -245,7 +246,7 @@ impl<D: Driver> Turn<D> {
             return self.io.sockets.driver.wait(Duration::ZERO, Some(Duration::ZERO));
         }
 
-        let timers_due_in = self.timeout(clock::mono_ms(ended + delay));
+        let timers_due_in = self.timeout(clock::mono(ended + delay));
         let forwarder_due_in = self.forwarder_due_in(ended + delay);
         let timeout = timers_due_in.into_iter().chain(forwarder_due_in).min();
         if timeout != Some(Duration::ZERO) && self.mailbox.may_sleep() {
@@ -258,36 +259,36 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Time until the next timer or fair queue is due; `None` if there is none.
-    fn timeout(&self, mono_ms: u64) -> Option<Duration> {
+    fn timeout(&self, mono: MonoTime) -> Option<Duration> {
         // Accepting is due at once, unless it is suspended after an error or the node has yet to join its cluster.
         let has_pending_accept = self.listeners.iter().any(|listener| listener.ready);
         let accept = if has_pending_accept {
-            self.accepts_from_ms()
+            self.accepts_from()
         } else {
             None
         };
         let stop = if self.io.draining {
-            self.stop.deadline_ms()
+            self.stop.deadline()
         } else {
             None
         };
 
         let next = [
-            self.shard.next_wake_ms(),
-            self.io.timers.next_ms(),
-            self.io.hold.next_ms(),
-            self.cluster.as_ref().and_then(|cluster| cluster.lapse_ms),
+            self.shard.next_wake(),
+            self.io.timers.next_due(),
+            self.io.hold.next_due(),
+            self.cluster.as_ref().and_then(|cluster| cluster.lapse_at),
             self.io
                 .sockets
                 .multiplexers
                 .iter()
-                .filter_map(|multiplexer| multiplexer.next_ms())
+                .filter_map(|multiplexer| multiplexer.next_due())
                 .min(),
             accept,
             stop,
         ];
         let next = next.into_iter().flatten().min();
-        let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
+        let next = next.map(|at| Duration::from_millis(at.ms_since(mono)));
 
         [next, self.schedule.due_in()].into_iter().flatten().min()
     }
@@ -303,7 +304,7 @@ impl<D: Driver> Turn<D> {
                 .multiplexers
                 .iter()
                 .any(|multiplexer| multiplexer.has_pending_work())
-            || io.hold.next_ms().is_some_and(|due_ms| due_ms <= io.now.mono_ms)
+            || io.hold.next_due().is_some_and(|due_at| due_at <= io.now.mono)
             || !io.dirty.is_empty()
             || !io.large_outputs.is_empty()
             || !io.deferred.is_empty()
@@ -533,15 +534,15 @@ impl<D: Driver> Turn<D> {
     fn fire_timers_and_release_media(&mut self) {
         let now = self.io.now;
         for _ in 0..DEADLINES_MAX {
-            let Some((deadline, id)) = self.io.timers.due(now.mono_ms) else {
+            let Some((deadline, id)) = self.io.timers.due(now.mono) else {
                 break;
             };
             let Some(conn) = self.io.conns.get_mut(id) else {
                 continue;
             };
             match (deadline, &conn.phase) {
-                (Deadline::Handshake, Phase::Handshake(pending)) if now.mono_ms < pending.ends_ms() => {
-                    self.io.timers.start(Deadline::Handshake, pending.ends_ms(), id);
+                (Deadline::Handshake, Phase::Handshake(pending)) if now.mono < pending.ends_at() => {
+                    self.io.timers.start(Deadline::Handshake, pending.ends_at(), id);
                 }
                 (Deadline::Handshake, Phase::Handshake(_)) => self.io.end_late_handshake(id),
                 (Deadline::Flush, Phase::Closing) | (Deadline::Linger, Phase::Lingering) => {
@@ -562,11 +563,7 @@ impl<D: Driver> Turn<D> {
         }
 
         self.io.release_due_media();
-        if self
-            .shard
-            .next_wake_ms()
-            .is_some_and(|at_ms| at_ms <= now.mono_ms)
-        {
+        if self.shard.next_wake().is_some_and(|at| at <= now.mono) {
             self.shard.handle(now, Event::Tick, &mut self.io);
         }
     }

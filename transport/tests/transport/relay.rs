@@ -1,6 +1,7 @@
 //! The transport and the real engine together, over real sockets.
 
 use drover_client::Identity;
+use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap::{Banner, mint};
 use drover_engine::{Config, Directory};
 use drover_storage::control::Outcome;
@@ -42,7 +43,7 @@ fn serve(shards: usize, tls: bool, change: impl FnOnce(&mut Config)) -> Served {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap();
-    let minted = mint(&realm, now.as_millis() as u64, true).unwrap();
+    let minted = mint(&realm, WallTime::from_ms(now.as_millis() as u64), true).unwrap();
     let banner = minted.banner.clone();
     let (done, committed) = mpsc::channel();
     store.commit(

@@ -5,6 +5,7 @@
 mod example;
 
 use drover_client::{Endpoint, Founding, Identity};
+use drover_common::time::WallTime;
 use drover_engine::core::shard_of;
 use drover_engine::weald::bootstrap;
 use drover_engine::{Config, Directory};
@@ -68,7 +69,12 @@ fn an_envelope_travels_through_the_unix_socket() {
     let realm = RealmId("ws:localhost".into());
     // The first shard accepts, so every connection has to move.
     let shards = (2..).find(|shards| shard_of(&realm, *shards) != 0).unwrap();
-    let minted = bootstrap::mint(&realm, UNIX_EPOCH.elapsed().unwrap().as_millis() as u64, true).unwrap();
+    let minted = bootstrap::mint(
+        &realm,
+        WallTime::from_ms(UNIX_EPOCH.elapsed().unwrap().as_millis() as u64),
+        true,
+    )
+    .unwrap();
     let banner = minted.banner.clone();
     wait(|done| {
         store.commit(

@@ -11,6 +11,7 @@ use crate::core::{
     Answer, Cause, CloseHow, CloseReason, ConnId, Mail, Migration, Now, Opening, Peer, Request, Rules, Ticket,
 };
 use bytes::Bytes;
+use drover_common::time::{MonoTime, WallTime};
 use drover_storage::memory::Memory;
 use drover_wire::trueseal::{self as wire, BlobId, Key, Reason, Response};
 use std::collections::VecDeque;
@@ -18,8 +19,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 
 const NOW: Now = Now {
-    mono_ms: 1,
-    wall_ms: 1,
+    mono: MonoTime::from_ms(1),
+    wall: WallTime::from_ms(1),
 };
 const BROKEN: Key = Key([1; 32]);
 const OTHER: Key = Key([2; 32]);
@@ -177,8 +178,8 @@ impl Shard {
                 self.rules.stored(NOW, ticket, answer, &mut self.fx);
             } else {
                 assert_eq!(
-                    self.rules.next_wake_ms(),
-                    Some(0),
+                    self.rules.next_wake(),
+                    Some(MonoTime::ZERO),
                     "work is left, and nothing will do it"
                 );
             }
@@ -272,8 +273,8 @@ fn a_sweep_loads_many_inboxes_at_once_and_reports_once_although_one_is_dropped()
     shard.settle();
     shard.rules.inboxes.clear();
     let later = Now {
-        mono_ms: 5000,
-        wall_ms: 5000,
+        mono: MonoTime::from_ms(5000),
+        wall: WallTime::from_ms(5000),
     };
     shard
         .rules

@@ -38,7 +38,7 @@ impl Env {
         };
 
         let ceiling = limit.saturating_add(purpose.allowance(limit));
-        if bytes == 0 || realm.ingress.fits(self.now.wall_ms, bytes, ceiling) {
+        if bytes == 0 || realm.ingress.fits(self.now.wall, bytes, ceiling) {
             return Ok(());
         }
 
@@ -111,8 +111,8 @@ impl Env {
         }
 
         let allowance = DISK_ALLOWANCE_BYTES * purpose as u64;
-        if purpose != Purpose::Ordinary && realm.allowances.disk.fits(self.now.wall_ms, bytes, allowance) {
-            realm.allowances.disk.add(self.now.wall_ms, bytes);
+        if purpose != Purpose::Ordinary && realm.allowances.disk.fits(self.now.wall, bytes, allowance) {
+            realm.allowances.disk.add(self.now.wall, bytes);
             return Ok(());
         }
 
@@ -131,7 +131,7 @@ impl Env {
         if room_bytes.saturating_sub(ledger.usage.reserved_bytes) >= DISK_SHORT_BYTES {
             return Ok(());
         }
-        let left_bytes = room_bytes.saturating_sub(ledger.uploadable_bytes(self.now.wall_ms));
+        let left_bytes = room_bytes.saturating_sub(ledger.uploadable_bytes(self.now.wall));
 
         // A disk that would be short after all these uploads admits the object only within the workspace's share.
         // The new object counts as held, because a single one can be larger than all the room that is kept for others.
@@ -158,6 +158,6 @@ impl Env {
     /// Counts a commit of control records against the workspace's incoming bytes in this minute.
     pub(crate) fn charge_ingress(&self, realm: &mut Realm, commit: &Sizes) {
         let bytes = ingress_of(realm, commit);
-        realm.ingress.add(self.now.wall_ms, bytes);
+        realm.ingress.add(self.now.wall, bytes);
     }
 }

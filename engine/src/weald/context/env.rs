@@ -149,7 +149,7 @@ impl Env {
 
     /// Logs that a limit has refused a client, at most once a minute for each limit.
     pub(crate) fn log_limit(&self, limit: &'static str, setting: &'static str) {
-        self.refusals.refused(self.now.mono_ms, limit, setting);
+        self.refusals.refused(self.now.mono, limit, setting);
     }
 
     /// Counts an error sent to a client. If its cause is the fixed limit on wake registrations or on BLOB requests,
@@ -165,7 +165,7 @@ impl Env {
     }
 
     pub(crate) fn now_s(&self) -> u64 {
-        self.now.wall_ms / 1000
+        self.now.wall.as_ms() / 1000
     }
 
     /// The return address for the answer to a request from a connection of this shard.

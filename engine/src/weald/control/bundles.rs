@@ -12,6 +12,7 @@ use crate::weald::realm::records::{Invite, Refreshed};
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::invite::Record;
@@ -25,7 +26,7 @@ pub(crate) struct BundleRead {
     /// The invite's record, if it is small enough to be kept in memory.
     record: Option<Vec<u8>>,
     /// When the invite was stored, which counts as the upload time of the bundles in its record.
-    stored_ms: u64,
+    stored_at: WallTime,
     /// The group's bundles that were uploaded after the invite was created, in the order of the store request's keys.
     refreshed: Vec<Refreshed>,
 }
@@ -60,15 +61,15 @@ pub(super) fn read_bundles(
     group: &[u8],
     cx: &mut Context<'_, Control>,
 ) {
-    let wall_ms = cx.now.wall_ms;
-    let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall_ms)?)));
+    let wall = cx.now.wall;
+    let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall)?)));
     let found = live
         .zip(GroupId::from_slice(group))
         .filter(|((_, invite), g)| invite.has_scope(&g.0));
     let Some(((token, invite), group)) = found else {
         let cause = match live {
             Some(_) => Cause::GroupNotInInvite,
-            None => why_no_invite(realm, token, wall_ms),
+            None => why_no_invite(realm, token, wall),
         };
         let answer = Ok(ResponseBody::EmptyJoin(
             Response::Bundles(Vec::new()).encode(),
@@ -99,7 +100,7 @@ pub(super) fn read_bundles(
         origin,
         group,
         record,
-        stored_ms: invite.stored_ms,
+        stored_at: WallTime::from_ms(invite.stored_ms),
         refreshed,
     };
     let partition = invites_partition(&realm.id);
@@ -132,7 +133,7 @@ fn bundles_read(
         .filter(|(g, _, _)| *g == read.group);
     let mut uploads: Vec<Upload<'_>> = issued
         .map(|(_, epoch, ct)| Upload {
-            uploaded_ms: read.stored_ms,
+            uploaded_ms: read.stored_at.as_ms(),
             epoch: *epoch,
             ct: ct.as_slice(),
         })
@@ -166,8 +167,8 @@ fn bundles_read(
 /// Serves a JOIN that asks for an invite's signed record. A record of more than `RECORD_INLINE_BYTES` is read from the
 /// store, and any other is in memory.
 pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut Context<'_, Control>) {
-    let wall_ms = cx.now.wall_ms;
-    let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall_ms)?)));
+    let wall = cx.now.wall;
+    let live = Token::from_slice(token).and_then(|t| Some((t, realm.live_invite(&t, wall)?)));
     match live {
         // An empty `record` means that the record is too large to be kept in the invite.
         Some((token, invite)) if invite.record.is_empty() => {
@@ -180,10 +181,7 @@ pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut 
             let empty = Response::Record { record: &[] }.encode();
             cx.respond(
                 origin,
-                Ok(ResponseBody::EmptyJoin(
-                    empty,
-                    why_no_invite(realm, token, wall_ms),
-                )),
+                Ok(ResponseBody::EmptyJoin(empty, why_no_invite(realm, token, wall))),
             );
         }
         Some((_, invite)) => {
@@ -195,8 +193,8 @@ pub(super) fn read_record(realm: &Realm, origin: Origin, token: &[u8], cx: &mut 
 }
 
 /// Why the token of a request leads to no live invite.
-fn why_no_invite(realm: &Realm, token: &[u8], wall_ms: u64) -> Cause {
-    Token::from_slice(token).map_or(Cause::JoinMalformed, |token| realm.why_not_live(&token, wall_ms))
+fn why_no_invite(realm: &Realm, token: &[u8], wall: WallTime) -> Cause {
+    Token::from_slice(token).map_or(Cause::JoinMalformed, |token| realm.why_not_live(&token, wall))
 }
 
 /// Responds with an invite's signed record, once the store has read it. On a shared store a failed read may be due to a

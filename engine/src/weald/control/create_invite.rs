@@ -79,7 +79,7 @@ impl Operation for Creation {
             cx.refuse(origin.conn, Refusal::malformed(Cause::InviteTokenTaken));
             return;
         }
-        if let Some(limit) = realm.reached_device_limit(cx.now.wall_ms) {
+        if let Some(limit) = realm.reached_device_limit(cx.now.wall) {
             cx.reached(realm.index, Limit::WorkspaceDevices);
             cx.refuse(origin.conn, too_many_devices(limit));
             return;

@@ -4,6 +4,7 @@ use crate::core::outbox::Outbound;
 use crate::weald::message;
 use crate::weald::realm::Realm;
 use crate::weald::realm::records::{Invite, InviteState};
+use drover_common::time::WallTime;
 use drover_wire::id::Token;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::invite_admin::{RefreshAnswer, Response, State, Summary};
@@ -20,11 +21,13 @@ pub(crate) fn refresh_frame(answer: RefreshAnswer) -> Outbound {
 }
 
 /// Lists live, unexpired invites, oldest first, except the bootstrap invite.
-pub(crate) fn list(realm: &Realm, wall_ms: u64) -> Vec<Summary> {
+pub(crate) fn list(realm: &Realm, wall: WallTime) -> Vec<Summary> {
     let mut live: Vec<(&Token, &Invite)> = realm
         .invites
         .iter()
-        .filter(|(_, i)| i.state == InviteState::Live && wall_ms < i.expires_ms && !i.bootstrap)
+        .filter(|(_, i)| {
+            i.state == InviteState::Live && wall < WallTime::from_ms(i.expires_ms) && !i.bootstrap
+        })
         .collect();
     live.sort_by_key(|(token, invite)| (invite.stored_ms, **token));
 

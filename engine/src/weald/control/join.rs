@@ -21,6 +21,7 @@ use crate::weald::metrics::Limit;
 use crate::weald::realm::records::{Attempt, Grant, Invite, Seat};
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::error::Code;
@@ -202,7 +203,7 @@ fn apply_seat(realm: &mut Realm, decision: SeatDecision, cx: &mut Context<'_, Co
         realm.grants.insert(reserve.device_hash, grant);
     }
     // A seat on the bootstrap invite makes its device a founder, so the directory's list of founders may have changed.
-    realm.note_founders(&cx.directory, cx.now.wall_ms);
+    realm.note_founders(&cx.directory, cx.now.wall);
 
     let answer = match answer {
         Ok(expires_at_ms) => Ok(ResponseBody::Join(Response::Reserved { expires_at_ms }.encode())),
@@ -233,11 +234,11 @@ fn reserve(
 }
 
 /// Counts a token's unexpired failed attempts over all sources other than `except`.
-fn failed_attempts(realm: &Realm, token: &Token, except: Option<&[u8; 32]>, wall_ms: u64) -> u32 {
+fn failed_attempts(realm: &Realm, token: &Token, except: Option<&[u8; 32]>, wall: WallTime) -> u32 {
     realm
         .attempts
         .iter()
-        .filter(|((t, source), a)| t == token && Some(source) != except && a.is_live(wall_ms))
+        .filter(|((t, source), a)| t == token && Some(source) != except && a.is_live(wall))
         .map(|(_, a)| a.failures)
         .sum()
 }
@@ -258,7 +259,7 @@ fn refund(realm: &Realm, reserve: &Reserve) -> Attempt {
 }
 
 /// Decides whether a request with the correct code gets a seat.
-fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
+fn seat(realm: &Realm, reserve: Reserve, wall: WallTime) -> SeatDecision {
     // The code was right, so the attempt no longer counts as a wrong code, even if the device gets no seat.
     let attempt = Some(refund(realm, &reserve));
     let refund_only = |reserve: Reserve, answer| SeatDecision {
@@ -283,7 +284,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         if seat.device_hash != reserve.device_hash.0 {
             return refund_only(reserve, Err(Cause::SeatNotHeld));
         }
-        let answer = if seat.is_reserved(wall_ms) {
+        let answer = if seat.is_reserved(wall) {
             Ok(seat.expires_ms)
         } else {
             Err(Cause::SeatExpired)
@@ -291,8 +292,8 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         return refund_only(reserve, answer);
     }
 
-    let Some(invite) = realm.live_invite(&reserve.token, wall_ms) else {
-        let cause = realm.why_not_live(&reserve.token, wall_ms);
+    let Some(invite) = realm.live_invite(&reserve.token, wall) else {
+        let cause = realm.why_not_live(&reserve.token, wall);
         return refund_only(reserve, Err(cause));
     };
     let mut invite = invite.clone();
@@ -301,7 +302,9 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
     let mut seats: Vec<(Nonce, Seat)> = realm
         .seats
         .iter()
-        .filter(|((t, _), s)| *t == reserve.token && !s.consumed && !s.released && s.expires_ms <= wall_ms)
+        .filter(|((t, _), s)| {
+            *t == reserve.token && !s.consumed && !s.released && s.expires_ms <= wall.as_ms()
+        })
         .map(|((_, nonce), seat)| {
             (
                 *nonce,
@@ -319,13 +322,13 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
     }
 
     // A device that is admitted already has its place, even if the limit has been lowered since.
-    let needs_place = realm.admits_entry(&reserve.device_hash, wall_ms) == Admission::Refused;
-    if needs_place && realm.reached_device_limit(wall_ms).is_some() {
+    let needs_place = realm.admits_entry(&reserve.device_hash, wall) == Admission::Refused;
+    if needs_place && realm.reached_device_limit(wall).is_some() {
         return refund_only(reserve, Err(Cause::WorkspaceDeviceLimit));
     }
 
     invite.remaining -= 1;
-    let expires_ms = (wall_ms + RESERVATION_MS).min(invite.expires_ms);
+    let expires_ms = (wall + RESERVATION_MS).as_ms().min(invite.expires_ms);
     seats.push((
         reserve.nonce,
         Seat {
@@ -339,7 +342,7 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
 
     // If another invite already admits the device for longer, its grant keeps that later expiry.
     let longest = existing
-        .filter(|g| g.is_live(wall_ms))
+        .filter(|g| g.is_live(wall))
         .map_or(expires_ms, |g| g.expires_ms.max(expires_ms));
     let grant = Some(Grant {
         expires_ms: longest,
@@ -368,19 +371,19 @@ impl Operation for Reserve {
     /// that concurrent guesses cannot exceed the limits. `TakeSeat` takes the failure back if the code is right.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = *self;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         let own = realm
             .attempts
             .get(&(reserve.token, reserve.source))
             .copied()
             .unwrap_or_default();
-        let others = failed_attempts(realm, &reserve.token, Some(&reserve.source), wall_ms);
+        let others = failed_attempts(realm, &reserve.token, Some(&reserve.source), wall);
 
-        let obstacle = if realm.live_invite(&reserve.token, wall_ms).is_none() {
-            Some(realm.why_not_live(&reserve.token, wall_ms))
-        } else if own.cooldown_until_ms > wall_ms {
+        let obstacle = if realm.live_invite(&reserve.token, wall).is_none() {
+            Some(realm.why_not_live(&reserve.token, wall))
+        } else if own.cooldown_until_ms > wall.as_ms() {
             Some(Cause::TooManyWrongCodes)
-        } else if failed_attempts(realm, &reserve.token, None, wall_ms) >= CODE_TRIES_PER_TOKEN {
+        } else if failed_attempts(realm, &reserve.token, None, wall) >= CODE_TRIES_PER_TOKEN {
             Some(Cause::InviteLocked)
         } else {
             None
@@ -394,7 +397,7 @@ impl Operation for Reserve {
         let expired_sources: Vec<[u8; 32]> = realm
             .attempts
             .iter()
-            .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall_ms))
+            .filter(|((token, _), a)| *token == reserve.token && !a.is_live(wall))
             .map(|((_, source), _)| *source)
             .collect();
 
@@ -402,7 +405,7 @@ impl Operation for Reserve {
         let mut attempt = if expired_sources.contains(&reserve.source) || own.failures == 0 {
             Attempt {
                 failures: 0,
-                window_started_ms: wall_ms,
+                window_started_ms: wall.as_ms(),
                 cooldown_until_ms: 0,
             }
         } else {
@@ -410,7 +413,7 @@ impl Operation for Reserve {
         };
         attempt.failures += 1;
         if attempt.failures >= CODE_TRIES_PER_SOURCE {
-            attempt.cooldown_until_ms = wall_ms + CODE_COOLDOWN_MS;
+            attempt.cooldown_until_ms = (wall + CODE_COOLDOWN_MS).as_ms();
         }
         // The checks above ensure this, unless a cooldown has ended before its window, as after the clock was turned
         // back. Such an attempt is still committed, which starts a new cooldown, but its code is not checked.
@@ -475,8 +478,8 @@ impl Operation for TakeSeat {
     /// seat and the device's grant, and releases the invite's expired reservations.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let reserve = self.0;
-        let wall_ms = cx.now.wall_ms;
-        let decision = seat(realm, reserve, wall_ms);
+        let wall = cx.now.wall;
+        let decision = seat(realm, reserve, wall);
         if decision.answer == Err(Cause::WorkspaceDeviceLimit) {
             cx.reached(realm.index, Limit::WorkspaceDevices);
         }

@@ -21,6 +21,7 @@ use crate::weald::realm::records::{PackageEntry, PackageList};
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{Hash, PublicKey};
@@ -198,7 +199,7 @@ impl Operation for Publish {
         } = *self;
 
         let mut record = stored_list(realm, &device_hash);
-        if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_DEVICE {
+        if record.live(cx.now.wall) + packages.len() > KEY_PACKAGES_PER_DEVICE {
             // The protocol uses this code for a full list too (docs/protocol/keys.md).
             let refusal = Refusal::number(
                 Code::SeatsExhausted,
@@ -210,7 +211,7 @@ impl Operation for Publish {
         }
 
         let answer = move |realm: &Realm, cx: &mut Context<'_, Control>| {
-            let remaining = stored_list(realm, &device_hash).live(cx.now.wall_ms) as u32;
+            let remaining = stored_list(realm, &device_hash).live(cx.now.wall) as u32;
             let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
             cx.answer(origin.conn, out);
         };
@@ -228,7 +229,7 @@ impl Operation for Publish {
         let partition = packages_partition(&realm.id);
         let commit = Commit::writes(origin, writes.collect()).in_partition(partition);
         cx.commit(realm.index, commit, move |_, realm, cx| {
-            let expires_ms = cx.now.wall_ms + KEY_PACKAGE_LIFE_MS;
+            let expires_ms = (cx.now.wall + KEY_PACKAGE_LIFE_MS).as_ms();
             record.next_id = ids.end;
             record
                 .entries
@@ -271,9 +272,9 @@ impl Fetch {
         realm: &Realm,
         device: &PublicKey,
         count: usize,
-        wall_ms: u64,
+        wall: WallTime,
     ) -> Result<Self, Refusal> {
-        match realm.admits(device, wall_ms).0 {
+        match realm.admits(device, wall).0 {
             Admission::InSet | Admission::Provisional => Ok(Self {
                 origin,
                 device_hash: hash_device(device),
@@ -301,7 +302,7 @@ impl Operation for Fetch {
         // Expired packages stay on the list until the collector deletes them.
         let live = record
             .entries
-            .extract_if(.., |entry| cx.now.wall_ms < entry.expires_ms);
+            .extract_if(.., |entry| cx.now.wall < WallTime::from_ms(entry.expires_ms));
         let entries: Vec<PackageEntry> = live.take(count).collect();
         if entries.is_empty() {
             cx.note_declined(origin.conn, FrameTag::KEYS, Cause::NoKeyPackages);
@@ -350,17 +351,17 @@ impl Operation for Restore {
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let device_hash = self.0.device_hash;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
 
         let mut record = stored_list(realm, &device_hash);
         let mut expired = Vec::new();
         for &PackageEntry { id, expires_ms } in &self.0.entries {
             // The remaining lifetime is rounded down to whole seconds.
-            match expires_ms.saturating_sub(wall_ms) / 1000 {
+            match WallTime::from_ms(expires_ms).ms_since(wall) / 1000 {
                 0 => expired.push((device_hash, id)),
                 left_s => record.entries.push(PackageEntry {
                     id,
-                    expires_ms: wall_ms + left_s * 1000,
+                    expires_ms: (wall + left_s * 1000).as_ms(),
                 }),
             }
         }

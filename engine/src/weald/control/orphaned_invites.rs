@@ -11,6 +11,7 @@ use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
 use crate::weald::realm::records::{Invite, InviteState};
 use crate::weald::realm::{Admission, Realm};
+use drover_common::time::WallTime;
 use drover_wire::id::{EntryHash, PublicKey, Token};
 use drover_wire::weald::invite_admin::Response;
 use hashbrown::HashSet;
@@ -36,7 +37,7 @@ impl Operation for RevokeOrphans {
     }
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
-        let orphans = orphans_that_admit(realm, cx.now.wall_ms);
+        let orphans = orphans_that_admit(realm, cx.now.wall);
         let (revoked, left) = orphans.split_at(orphans.len().min(REVOKED_MAX));
 
         let answer = invite_frame(&Response::OrphansRevoked {
@@ -48,17 +49,17 @@ impl Operation for RevokeOrphans {
 
 /// The orphaned invites that can still be redeemed, or that admit a device outside the access set, in ascending order.
 /// An invite whose guests have all become members is left alone, because revoking it would disconnect them.
-fn orphans_that_admit(realm: &Realm, wall_ms: u64) -> Vec<Token> {
+fn orphans_that_admit(realm: &Realm, wall: WallTime) -> Vec<Token> {
     let mut with_guests: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {
-        if realm.admits_entry(&EntryHash(seat.device_hash), wall_ms) == Admission::Provisional {
+        if realm.admits_entry(&EntryHash(seat.device_hash), wall) == Admission::Provisional {
             with_guests.insert(*token);
         }
     }
 
     let mut orphans = Vec::new();
     for (token, invite) in &realm.invites {
-        let admits = with_guests.contains(token) || realm.live_invite(token, wall_ms).is_some();
+        let admits = with_guests.contains(token) || realm.live_invite(token, wall).is_some();
         if admits && is_orphaned(realm, invite) {
             orphans.push(*token);
         }

@@ -22,6 +22,7 @@ use crate::weald::realm::terms::Intent;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_wire::cbor::Writer;
@@ -54,7 +55,7 @@ pub(crate) struct PendingPublication {
     acceptance: Acceptance,
     changes: Changes,
     /// The time of the decision, recorded for rotations and for redeeming the bootstrap invite.
-    wall_ms: u64,
+    wall: WallTime,
 }
 
 /// The response to a state query: only the salt and the current set's version and digest.
@@ -116,7 +117,7 @@ fn founding_groups_claimed(
 
     // Validate again: the founder's seat may have expired during the claim, and must be valid at the commit's
     // timestamp.
-    match validate_publication(realm, &validated.publication.set, cx.now.wall_ms) {
+    match validate_publication(realm, &validated.publication.set, cx.now.wall) {
         Ok(acceptance) => {
             let validated = ValidPublication {
                 acceptance,
@@ -130,16 +131,16 @@ fn founding_groups_claimed(
 
 /// Validates an access set as the next in the realm's chain. While the bootstrap invite is unredeemed, only a device
 /// that holds a seat on it (a reserved use of the invite) may publish the first set.
-fn validate_publication(realm: &Realm, set: &AccessSet, wall_ms: u64) -> Result<Acceptance, Refusal> {
-    let seats: Vec<(EntryHash, u64)> = realm.founders(wall_ms).collect();
+fn validate_publication(realm: &Realm, set: &AccessSet, wall: WallTime) -> Result<Acceptance, Refusal> {
+    let seats: Vec<(EntryHash, WallTime)> = realm.founders(wall).collect();
     let gate = realm.is_unspent().then_some(GenesisGate { reservations: &seats });
-    realm.chain.validate(set, &realm.salt, wall_ms, gate)
+    realm.chain.validate(set, &realm.salt, wall, gate)
 }
 
 /// Commits a validated access set together with the `Changes` that it causes.
 fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut Context<'_, Control>) {
-    let wall_ms = cx.now.wall_ms;
-    let changes = changes(realm, &validated, wall_ms);
+    let wall = cx.now.wall;
+    let changes = changes(realm, &validated, wall);
     let ValidPublication {
         publication,
         acceptance,
@@ -158,7 +159,7 @@ fn commit_publication(realm: &Realm, validated: Box<ValidPublication>, cx: &mut 
         publication,
         acceptance,
         changes,
-        wall_ms,
+        wall,
     });
     let batch = batch(realm, &pending);
     let commit = Commit::new(pending.publication.origin, batch).for_purpose(purpose);
@@ -173,7 +174,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
         publication,
         acceptance,
         changes,
-        wall_ms,
+        wall,
     } = pending;
 
     realm.grants.extend(changes.grants);
@@ -184,8 +185,8 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     realm.wakes.force_scan();
 
     realm.chain.probations.extend(changes.probations);
-    // These recovery keys may not replace themselves (sign a rotation) for `ROTATION_PAUSE_MS` from `wall_ms` on.
-    let rotation_paused = acceptance.rotation_paused.iter().map(|key| (*key, wall_ms));
+    // These recovery keys may not replace themselves (sign a rotation) for `ROTATION_PAUSE_MS` from `wall` on.
+    let rotation_paused = acceptance.rotation_paused.iter().map(|key| (*key, wall));
     realm.chain.rotations.extend(rotation_paused);
 
     // A workspace's first set redeems the bootstrap invite. Memory is updated to mirror what `consume` has stored.
@@ -198,7 +199,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
             invite.remaining = 0;
         }
         if let Some(genesis) = &mut realm.genesis {
-            genesis.redeemed_ms = Some(wall_ms);
+            genesis.redeemed_ms = Some(wall.as_ms());
         }
         realm.handoff = None; // the operator's sealed copy of the invite
     }
@@ -211,7 +212,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     if !acceptance.removed.is_empty() {
         // The groups remove the device with HANDSHAKE frames. So that a full workspace can do that, those of its
         // authorizers may exceed its limits for a while.
-        realm.allowances.removed_ms = Some(cx.now.mono_ms);
+        realm.allowances.removed_at = Some(cx.now.mono);
         realm.note_removed(&acceptance.removed);
     }
 
@@ -221,7 +222,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     }
 
     // Once a set exists, the directory must stop listing the holders of bootstrap seats as possible founders.
-    realm.note_founders(&cx.directory, cx.now.wall_ms);
+    realm.note_founders(&cx.directory, cx.now.wall);
     cx.respond(
         publication.origin,
         Ok(ResponseBody::Access(acceptance.digest.0.to_vec())),
@@ -233,7 +234,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
 }
 
 /// Computes the changes to grants, probations, the founder's seat, the transparency log and wake registrations.
-fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes {
+fn changes(realm: &Realm, validated: &ValidPublication, wall: WallTime) -> Changes {
     let acceptance = &validated.acceptance;
     let set = &validated.publication.set;
 
@@ -266,7 +267,7 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
     }
 
     // Only a workspace's first set has a founder. The founder's seat on the bootstrap invite, whose token `genesis`
-    // holds, is now used up. Validation has found that seat unused and unexpired at this same `wall_ms`.
+    // holds, is now used up. Validation has found that seat unused and unexpired at this same `wall`.
     let genesis = if acceptance.founder.is_some() {
         realm.genesis.as_ref()
     } else {
@@ -278,12 +279,12 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
             .seats
             .iter()
             .find(|((t, _), s)| {
-                *t == token && s.is_running(wall_ms) && Some(EntryHash(s.device_hash)) == acceptance.founder
+                *t == token && s.is_running(wall) && Some(EntryHash(s.device_hash)) == acceptance.founder
             })
             .map(|(key, _)| *key)
     });
 
-    let transparency = transparency(realm, validated, genesis, wall_ms);
+    let transparency = transparency(realm, validated, genesis, wall);
     let removed = acceptance.removed.iter();
     let wakes_to_delete =
         removed.filter_map(|entry| Some((*entry, WakeHandle(realm.wakes.get(entry)?.handle))));
@@ -326,7 +327,7 @@ fn transparency(
     realm: &Realm,
     validated: &ValidPublication,
     genesis: Option<&records::Genesis>,
-    wall_ms: u64,
+    wall: WallTime,
 ) -> Vec<Transparency> {
     let acceptance = &validated.acceptance;
     let set = &validated.publication.set;
@@ -383,7 +384,7 @@ fn transparency(
             body,
             prev_hash,
             entry_hash,
-            recorded_ms: wall_ms,
+            recorded_ms: wall.as_ms(),
         });
         prev_hash = entry_hash;
     }
@@ -396,10 +397,10 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
         publication,
         acceptance,
         changes,
-        wall_ms,
+        wall,
     } = pending;
     let set = &publication.set;
-    let wall_ms = *wall_ms;
+    let wall = *wall;
 
     let head = |version: u64| Bytes::copy_from_slice(&version.to_be_bytes());
     let head_is_unchanged = match &realm.chain.head {
@@ -427,7 +428,7 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
     }
 
     // These recovery keys may not replace themselves (sign a rotation) for `ROTATION_PAUSE_MS`.
-    let paused_since = Bytes::copy_from_slice(&wall_ms.to_be_bytes());
+    let paused_since = Bytes::copy_from_slice(&wall.as_ms().to_be_bytes());
     let rotation_paused = acceptance.rotation_paused.iter();
     writes.extend(
         rotation_paused.map(|key| records::put_raw(records::rotation_key(key), paused_since.clone())),
@@ -435,7 +436,7 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
 
     // Only a first set has a `seat`, the founder's reserved use of the bootstrap invite, and it spends that invite.
     if let Some((token, nonce)) = changes.seat {
-        writes.extend(consume(realm, &token, &nonce, wall_ms));
+        writes.extend(consume(realm, &token, &nonce, wall));
     }
 
     let (next_seq, _) = realm.transparency;
@@ -461,7 +462,7 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
 
 /// The writes that complete a workspace's founding: they use up the founder's seat, mark the bootstrap invite as spent
 /// and the genesis key as redeemed, and delete the invite's sealed copy for the operator.
-fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall_ms: u64) -> Vec<Write> {
+fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall: WallTime) -> Vec<Write> {
     let mut writes = Vec::new();
     if let Some(seat) = realm.seats.get(&(*token, *nonce)) {
         writes.push(records::put(
@@ -482,7 +483,7 @@ fn consume(realm: &Realm, token: &Token, nonce: &Nonce, wall_ms: u64) -> Vec<Wri
     }
     if let Some(genesis) = &realm.genesis {
         let redeemed = records::Genesis {
-            redeemed_ms: Some(wall_ms),
+            redeemed_ms: Some(wall.as_ms()),
             ..genesis.clone()
         };
         writes.push(records::put(records::GENESIS.to_vec(), &redeemed));
@@ -502,7 +503,7 @@ impl Operation for Publication {
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let publication = *self;
-        let acceptance = match validate_publication(realm, &publication.set, cx.now.wall_ms) {
+        let acceptance = match validate_publication(realm, &publication.set, cx.now.wall) {
             Ok(acceptance) => acceptance,
             Err(refusal) => {
                 cx.respond(publication.origin, Err(refusal));
@@ -521,7 +522,7 @@ impl Operation for Publication {
         let is_first_set = realm.chain.head.is_none();
         let claiming = if is_first_set {
             // The time only throttles the warning that the workspace has too many groups.
-            realm.unclaimed(&publication.groups, &cx.directory, cx.now.mono_ms)
+            realm.unclaimed(&publication.groups, &cx.directory, cx.now.mono)
         } else {
             Vec::new()
         };

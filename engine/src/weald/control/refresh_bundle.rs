@@ -54,9 +54,9 @@ impl Operation for Refresh {
             epoch,
             ct,
         } = refresh;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
 
-        let found = realm.live_invite(&token, wall_ms).and_then(|invite| {
+        let found = realm.live_invite(&token, wall).and_then(|invite| {
             let group_position = invite
                 .scopes
                 .as_chunks()
@@ -66,9 +66,9 @@ impl Operation for Refresh {
             Some((invite, group_position))
         });
         let Some((invite, group_position)) = found else {
-            let cause = match realm.live_invite(&token, wall_ms) {
+            let cause = match realm.live_invite(&token, wall) {
                 Some(_) => Cause::GroupNotInInvite,
-                None => realm.why_not_live(&token, wall_ms),
+                None => realm.why_not_live(&token, wall),
             };
             cx.note_declined(origin.conn, FrameTag::INVITE, cause);
             cx.answer(origin.conn, refresh_frame(RefreshAnswer::Refused));
@@ -89,7 +89,7 @@ impl Operation for Refresh {
         invite.refreshed.push(Refreshed {
             group: group.0,
             epoch,
-            uploaded_ms: wall_ms,
+            uploaded_ms: wall.as_ms(),
         });
 
         // Uploads are listed oldest first, so the surplus is taken from the front.

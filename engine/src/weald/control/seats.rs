@@ -12,6 +12,7 @@ use crate::weald::context::origin::{Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
 use crate::weald::realm::records::{Grant, Invite, InviteState, Seat};
 use crate::weald::realm::{Realm, records};
+use drover_common::time::WallTime;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::join::Response;
@@ -84,7 +85,7 @@ fn receipt(commit: &CommitScope) -> Hash {
 }
 
 /// The request's seat and its invite, if the device still holds the seat and the invite is neither expired nor revoked.
-fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'a Seat, &'a Invite)> {
+fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall: WallTime) -> Option<(&'a Seat, &'a Invite)> {
     let seat = realm.seats.get(&(request.token, request.nonce))?;
     let invite = realm.invites.get(&request.token)?;
 
@@ -98,15 +99,15 @@ fn held<'a>(realm: &'a Realm, request: &SeatRequest, wall_ms: u64) -> Option<(&'
     let holds = !seat.released
         && open
         && seat.device_hash == request.device_hash.0
-        && wall_ms < invite.expires_ms
-        && (seat.consumed || wall_ms < seat.expires_ms);
+        && wall < WallTime::from_ms(invite.expires_ms)
+        && (seat.consumed || wall < WallTime::from_ms(seat.expires_ms));
     holds.then_some((seat, invite))
 }
 
 /// Explains why `held` finds no seat (a reserved use of an invite) for the request.
-fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
-    if realm.live_invite(&request.token, wall_ms).is_none() {
-        return realm.why_not_live(&request.token, wall_ms);
+fn why_not_held(realm: &Realm, request: &SeatRequest, wall: WallTime) -> Cause {
+    if realm.live_invite(&request.token, wall).is_none() {
+        return realm.why_not_live(&request.token, wall);
     }
 
     match realm.seats.get(&(request.token, request.nonce)) {
@@ -117,13 +118,13 @@ fn why_not_held(realm: &Realm, request: &SeatRequest, wall_ms: u64) -> Cause {
 
 /// The device's grant (its temporary admission), extended to at least `expires_ms`. `None` if the grant was voided, as
 /// by a revocation or the device's removal: a later JOIN request must not admit the device again.
-fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u64) -> Option<Grant> {
+fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall: WallTime) -> Option<Grant> {
     let existing = realm.grants.get(device);
     if existing.is_some_and(|g| g.voided.is_some()) {
         return None;
     }
     let longest = existing
-        .filter(|g| g.is_live(wall_ms))
+        .filter(|g| g.is_live(wall))
         .map_or(expires_ms, |g| g.expires_ms.max(expires_ms));
     let seen_version = existing.and_then(|g| g.seen_version);
     Some(Grant {
@@ -134,7 +135,13 @@ fn extended_grant(realm: &Realm, device: &EntryHash, expires_ms: u64, wall_ms: u
 }
 
 /// The records that change when the request's seat is consumed. The invite is spent if no other seat is free or reserved.
-fn consume(realm: &Realm, request: &SeatRequest, seat: &Seat, invite: &Invite, wall_ms: u64) -> Consumption {
+fn consume(
+    realm: &Realm,
+    request: &SeatRequest,
+    seat: &Seat,
+    invite: &Invite,
+    wall: WallTime,
+) -> Consumption {
     let is_another_reserved = realm.seats.iter().any(|((token, nonce), other)| {
         *token == request.token && *nonce != request.nonce && !other.consumed && !other.released
     });
@@ -150,7 +157,7 @@ fn consume(realm: &Realm, request: &SeatRequest, seat: &Seat, invite: &Invite, w
             consumed: true,
             ..*seat
         },
-        grant: extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms),
+        grant: extended_grant(realm, &request.device_hash, invite.expires_ms, wall),
         spent,
     }
 }
@@ -190,7 +197,7 @@ fn apply_parking(realm: &mut Realm, pending: PendingParking, cx: &mut Context<'_
     if let Some(grant) = grant {
         realm.grants.insert(request.device_hash, grant);
     }
-    realm.note_founders(&cx.directory, cx.now.wall_ms); // the seat may be a founder's
+    realm.note_founders(&cx.directory, cx.now.wall); // the seat may be a founder's
 
     let answer = Ok(ResponseBody::Join(
         Response::Parked {
@@ -210,13 +217,12 @@ impl Operation for CommitScope {
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let commit = *self;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         let CommitScope { seat: request, group } = &commit;
-        let Some((seat, invite)) = held(realm, request, wall_ms).filter(|(_, i)| i.has_scope(&group.0))
-        else {
-            let cause = match held(realm, request, wall_ms) {
+        let Some((seat, invite)) = held(realm, request, wall).filter(|(_, i)| i.has_scope(&group.0)) else {
+            let cause = match held(realm, request, wall) {
                 Some(_) => Cause::GroupNotInInvite,
-                None => why_not_held(realm, request, wall_ms),
+                None => why_not_held(realm, request, wall),
             };
             cx.respond(request.origin, Err(join_refused(cause)));
             return;
@@ -241,7 +247,7 @@ impl Operation for CommitScope {
             return;
         }
 
-        let consumed = consumes_seat.then(|| consume(realm, request, seat, invite, wall_ms));
+        let consumed = consumes_seat.then(|| consume(realm, request, seat, invite, wall));
 
         let mut writes: Vec<Write> = vec![records::put_raw(
             records::commit_key(&request.token, &request.nonce, group),
@@ -282,11 +288,11 @@ impl Operation for Park {
     /// response and changes nothing.
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let request = &self.0;
-        let wall_ms = cx.now.wall_ms;
-        let found = held(realm, request, wall_ms)
-            .filter(|(seat, invite)| seat.is_running(wall_ms) && invite.state == InviteState::Live);
+        let wall = cx.now.wall;
+        let found = held(realm, request, wall)
+            .filter(|(seat, invite)| seat.is_running(wall) && invite.state == InviteState::Live);
         let Some((seat, invite)) = found else {
-            let cause = why_not_held(realm, request, wall_ms);
+            let cause = why_not_held(realm, request, wall);
             cx.respond(request.origin, Err(join_refused(cause)));
             return;
         };
@@ -303,7 +309,7 @@ impl Operation for Park {
             return;
         }
 
-        let grant = extended_grant(realm, &request.device_hash, invite.expires_ms, wall_ms);
+        let grant = extended_grant(realm, &request.device_hash, invite.expires_ms, wall);
         let seat = Seat {
             expires_ms: invite.expires_ms,
             extended: true,

@@ -17,6 +17,7 @@ use crate::weald::realm::records::WakeRow;
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::Code;
@@ -77,9 +78,14 @@ fn wake_committed(realm: &mut Realm, op: WakeOp, cx: &mut Context<'_, Control>) 
 }
 
 /// Builds the commit that stores a registration and replaces the device's previous one.
-fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Result<ControlBatch, Refusal> {
+fn register(
+    realm: &Realm,
+    entry: &EntryHash,
+    row: &WakeRow,
+    wall: WallTime,
+) -> Result<ControlBatch, Refusal> {
     // An access set published while this operation was queued may have removed the device.
-    if realm.admits_entry(entry, wall_ms) == Admission::Refused {
+    if realm.admits_entry(entry, wall) == Admission::Refused {
         return Err(Refusal::denied(realm.why_not_admitted(entry)));
     }
     let handle = WakeHandle(row.handle);
@@ -127,9 +133,9 @@ impl Operation for WakeOp {
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let op = *self;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         let batch = match &op {
-            WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall_ms) {
+            WakeOp::Register { origin, entry, row } => match register(realm, entry, row, wall) {
                 Ok(batch) => batch,
                 Err(refusal) => {
                     cx.refuse(origin.conn, refusal);

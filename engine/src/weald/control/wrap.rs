@@ -49,7 +49,7 @@ fn wrap_read(
     mut values: Vec<Option<Bytes>>,
     cx: &mut Context<'_, Control>,
 ) {
-    let wall_ms = cx.now.wall_ms;
+    let wall = cx.now.wall;
     let stored = values
         .pop()
         .flatten()
@@ -69,11 +69,11 @@ fn wrap_read(
         )),
         Ok(Some(held)) => {
             // The previous wrap stays in the record for `PRIOR_WRAP_MS` (docs/protocol/keys.md).
-            let expires_ms = wall_ms + PRIOR_WRAP_MS;
+            let expires_at = wall + PRIOR_WRAP_MS;
             wrap_request.wrap.prior = Some(PriorWrap {
                 epoch: held.epoch,
                 ct: held.ct,
-                expires_ms,
+                expires_ms: expires_at.as_ms(),
             });
             Ok(())
         }

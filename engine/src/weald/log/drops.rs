@@ -568,7 +568,7 @@ impl Log {
             deleted: run.progress.deleted + deleted,
             bytes: run.progress.bytes + bytes,
             kept,
-            ran_ms: env.now.wall_ms,
+            ran_ms: env.now.wall.as_ms(),
             ..run.progress
         };
         let writes = vec![records::put(checkpoint_key(&run.checkpoint), &progress)];

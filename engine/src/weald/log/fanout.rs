@@ -188,7 +188,7 @@ pub(crate) fn hold_live(
 ) -> bool {
     let conn = member.conn;
     let session = &mut *member.session;
-    let now_ms = env.now.mono_ms;
+    let now = env.now.mono;
 
     let mut held_count = 0;
     let mut held_bytes = 0;
@@ -203,8 +203,7 @@ pub(crate) fn hold_live(
         session.waiting,
         Waiting::Replay(_) | Waiting::ReconJob(_) | Waiting::Recon(_)
     );
-    let is_full_of_history =
-        awaits_history || session.filled_ms.is_some_and(|at_ms| now_ms < at_ms + STALL_MS);
+    let is_full_of_history = awaits_history || session.filled_at.is_some_and(|at| now < at + STALL_MS);
     let earlier_ack = last_earlier_ack(session, handshake);
     let may_hold = is_full_of_history || held_count > 0 || earlier_ack.is_some();
     if !may_hold || held_count >= HELD_COUNT_MAX || held_bytes >= HELD_BYTES_MAX {

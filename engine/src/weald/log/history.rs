@@ -179,7 +179,7 @@ impl Log {
             && let Selection::From { seq, records_max } = request.records
         {
             let cached = &mut self.groups[replay.group].cached_handshakes;
-            let page = cached.page(seq, records_max, bytes_max, env.now.mono_ms);
+            let page = cached.page(seq, records_max, bytes_max, env.now.mono);
             if !page.is_empty() {
                 self.cached_pages.push((ticket, page));
                 return;

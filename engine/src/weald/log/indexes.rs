@@ -75,7 +75,7 @@ impl Log {
             member.session.park(message);
         }
 
-        self.groups[group].cached_until_ms = env.now.mono_ms + CACHED_MS;
+        self.groups[group].cached_until = env.now.mono + CACHED_MS;
         for read in &mut self.groups[group].reads {
             read.is_for_scan |= read.kind == Kind::ENVELOPES;
         }
@@ -93,7 +93,7 @@ impl Log {
         look_up: impl FnOnce(&Index) -> Result<T, Evicted>,
     ) -> Option<T> {
         let state = &mut self.groups[group];
-        state.used_ms = env.now.mono_ms;
+        state.used_at = env.now.mono;
         let need = match state.stream(kind).index().map(look_up) {
             Some(Ok(found)) => return Some(found),
             Some(Err(page)) => Need::Page(page),
@@ -219,7 +219,7 @@ impl Log {
                         &self.drops.with_deletions_in_flight(group, read.kind, entries),
                     );
                 // An evicted page was needed again, so the periodic sweep spares the group's pages for a while.
-                state.cached_until_ms = env.now.mono_ms + CACHED_MS;
+                state.cached_until = env.now.mono + CACHED_MS;
                 if is_whole {
                     Progress::Done
                 } else {

@@ -33,6 +33,7 @@ use crate::weald::realm::group::{Group, Loaded, RunItem};
 use crate::weald::realm::{Device, Realm};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::stream::Kind;
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
@@ -111,12 +112,12 @@ fn require_scarce_room(
 
 impl Device {
     /// Counts one SEND against the device's frames per minute.
-    pub(crate) fn charge_frame(&mut self, config: &Config, wall_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn charge_frame(&mut self, config: &Config, wall: WallTime) -> Result<(), Refusal> {
         let frames = config.send_frames_per_minute;
-        if !self.frames.fits(wall_ms, 1, frames) {
+        if !self.frames.fits(wall, 1, frames) {
             return Err(Refusal::number(Code::RateLimited, frames, Cause::SendRate).after(RATE_RETRY_AFTER_S));
         }
-        self.frames.add(wall_ms, 1);
+        self.frames.add(wall, 1);
         Ok(())
     }
 
@@ -125,11 +126,11 @@ impl Device {
         &mut self,
         ct_bytes: u64,
         config: &Config,
-        wall_ms: u64,
+        wall: WallTime,
     ) -> Result<(), Refusal> {
         let limit = config.send_bytes_per_minute;
-        if !self.bytes.fits(wall_ms, ct_bytes, limit) {
-            self.frames.refund(wall_ms, 1); // a SEND over the byte limit is not charged
+        if !self.bytes.fits(wall, ct_bytes, limit) {
+            self.frames.refund(wall, 1); // a SEND over the byte limit is not charged
             return Err(over_bytes(
                 Code::RateLimited,
                 limit,
@@ -138,7 +139,7 @@ impl Device {
                 Cause::SendByteRate,
             ));
         }
-        self.bytes.add(wall_ms, ct_bytes);
+        self.bytes.add(wall, ct_bytes);
         Ok(())
     }
 }
@@ -183,7 +184,7 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Result<Acknowledge, Refusal> {
-        let wall_ms = env.now.wall_ms;
+        let wall = env.now.wall;
         let ct_bytes = envelope.ct.len() as u64;
         let device = member.session.device_idx;
         let is_map_session = member.session.map;
@@ -253,11 +254,11 @@ impl Log {
         let tracks_backlog = env.config.group_backlog_bytes.is_some();
         let group = &mut self.groups[group_idx];
         // If this fails, the realm is dropped from memory, and its raised `log_bytes` with it.
-        let Some(seq) = add_to_run(group, envelope, wall_ms, member.conn) else {
+        let Some(seq) = add_to_run(group, envelope, wall, member.conn) else {
             return Err(self.broken_group(group_idx, "a loaded index is gone"));
         };
         if tracks_backlog {
-            group.backlog.add(seq, ct_bytes as u32, device, wall_ms);
+            group.backlog.add(seq, ct_bytes as u32, device, wall);
         }
         let is_first_of_run = group.run.items.len() == 1;
         let batch = self
@@ -272,7 +273,7 @@ impl Log {
             // with a PUSH of the accepted envelope, not with SEND_ACK.
             let accepted = Envelope {
                 seq,
-                ts_ms: wall_ms,
+                ts_ms: wall.as_ms(),
                 ..*envelope
             };
             let out = message::map_frame(&MapFrame::Push(accepted), accepted.encoded_len());
@@ -295,7 +296,7 @@ impl Log {
         ct_bytes: u64,
         env: &Env,
     ) -> Result<(), Refusal> {
-        let wall_ms = env.now.wall_ms;
+        let wall = env.now.wall;
         let over = |limit: u64, retry_after_s: u32, cause| {
             over_bytes(Code::GroupIngressLimited, limit, ct_bytes, retry_after_s, cause)
         };
@@ -310,7 +311,7 @@ impl Log {
                 .ingress
                 .entry(device)
                 .or_default()
-                .fits(wall_ms, ct_bytes, limit)
+                .fits(wall, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::GroupIngress);
             return Err(over(limit, RATE_RETRY_AFTER_S, Cause::GroupByteRate));
@@ -318,9 +319,9 @@ impl Log {
         // Each minute forgives a tenth of the limit, so that a writer to a group which nobody reads is not refused for
         // good. A full backlog is reported only if neither rate limit is exceeded.
         let backlog_reached =
-            backlog_limit.filter(|limit| state.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
+            backlog_limit.filter(|limit| state.backlog.of(device, wall, *limit) + ct_bytes > *limit);
         if let Some(limit) = realm_limit
-            && !realm.ingress.fits(wall_ms, ct_bytes, limit)
+            && !realm.ingress.fits(wall, ct_bytes, limit)
         {
             env.reached(realm.index, Limit::WorkspaceIngress);
             return Err(over(limit, RATE_RETRY_AFTER_S, Cause::WorkspaceByteRate));
@@ -331,12 +332,12 @@ impl Log {
         }
 
         if realm_limit.is_some() {
-            realm.ingress.add(wall_ms, ct_bytes);
+            realm.ingress.add(wall, ct_bytes);
         }
         if group_limit.is_some()
             && let Some(sum) = self.groups[group].ingress.get_mut(&device)
         {
-            sum.add(wall_ms, ct_bytes);
+            sum.add(wall, ct_bytes);
         }
         Ok(())
     }
@@ -446,7 +447,7 @@ impl Log {
         let bytes = body.len() as u64;
         let is_authorizer = |device| realm.is_authorizer(&device);
         let is_for_removal =
-            realm.allowances.is_removing(env.now.mono_ms) && member.session.device.is_some_and(is_authorizer);
+            realm.allowances.is_removing(env.now.mono) && member.session.device.is_some_and(is_authorizer);
         let purpose = if is_for_removal {
             Purpose::Removal
         } else {
@@ -466,7 +467,7 @@ impl Log {
         env.require_store_share(realm, bytes, purpose)?;
         env.require_ingress(realm, bytes, purpose)?;
 
-        realm.ingress.add(env.now.wall_ms, bytes);
+        realm.ingress.add(env.now.wall, bytes);
         realm.log_bytes += bytes;
         env.metrics.log_bytes.add(bytes);
 
@@ -553,7 +554,7 @@ fn check_envelope(envelope: &Envelope<'_>, config: &Config) -> Result<(), Refusa
 
 /// Gives the envelope its sequence number, and appends its encoded PUSH to the group's run: the buffer of its envelopes
 /// for the next commit. Returns the number, or `None` if the group's index is not in memory.
-fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: ConnId) -> Option<u64> {
+fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall: WallTime, writer: ConnId) -> Option<u64> {
     let Loaded::Warm(index) = &mut group.envelopes else {
         return None;
     };
@@ -563,7 +564,7 @@ fn add_to_run(group: &mut Group, envelope: &Envelope<'_>, wall_ms: u64, writer: 
     // The PUSH is encoded once: the store and all subscribers share the run's buffer.
     let accepted = Envelope {
         seq,
-        ts_ms: wall_ms,
+        ts_ms: wall.as_ms(),
         ..*envelope
     };
     let encoded_len = accepted.encoded_len();

@@ -121,7 +121,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let group = &mut self.groups[job.group];
-        group.used_ms = env.now.mono_ms;
+        group.used_at = env.now.mono;
         // A node that has not renewed its lease serves nothing, because another node may own the realm by now.
         if env.is_lease_overdue() {
             return Reconciled::Failed;

@@ -181,7 +181,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Replayed {
         loop {
-            let now_ms = env.now.mono_ms;
+            let now = env.now.mono;
             if !member.session.replies.is_empty() {
                 return Replayed::Waiting; // the SUB_ACK itself waits for room; flushing it comes back here
             }
@@ -216,14 +216,14 @@ impl Log {
                     fx.watch_room(member.conn);
                     // The timeout for a slow reader starts when a frame first finds no room, and is reset by each frame
                     // sent.
-                    if member.session.stalled_ms.is_none() {
-                        member.session.stalled_ms = Some(now_ms);
+                    if member.session.stalled_since.is_none() {
+                        member.session.stalled_since = Some(now);
                         return Replayed::Stalled;
                     }
                     return Replayed::Waiting;
                 }
 
-                member.session.stalled_ms = None;
+                member.session.stalled_since = None;
                 let Waiting::Replay(replay) = &mut member.session.waiting else {
                     return Replayed::Waiting;
                 };
@@ -470,7 +470,7 @@ impl Log {
         }
 
         member.session.waiting = Waiting::No;
-        member.session.stalled_ms = None;
+        member.session.stalled_since = None;
         note_outbox_filled(member, group_idx, env, fx);
     }
 }
@@ -505,6 +505,6 @@ impl Session {
 /// `fanout::hold_live` then lets a HANDSHAKE wait for room instead of having the connection closed as a slow reader.
 pub(super) fn note_outbox_filled(member: &mut Member<'_>, group: GroupIdx, env: &Env, fx: &mut dyn Effects) {
     if !fx.room_on(member.conn, group.stream_number()).is_quarter() {
-        member.session.filled_ms = Some(env.now.mono_ms);
+        member.session.filled_at = Some(env.now.mono);
     }
 }

@@ -34,6 +34,7 @@ use crate::weald::control::keys::TakenPackages;
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::object_store::Blobs;
 use crate::weald::realm::sweep::Depth;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use orders::{Asker, Progress};
@@ -43,7 +44,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Collector {
     /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
-    next_ms: Option<u64>,
+    next_due: Option<MonoTime>,
     /// How many scheduled passes have come due since the start, including those that were skipped. It varies the
     /// jitter.
     passes: u64,
@@ -87,12 +88,12 @@ impl Collector {
     }
 
     /// Monotonic time at which [`Collector::collect_if_due`] has work.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        let round_ms = self
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
+        let round_at = self
             .pass
             .as_ref()
-            .and_then(|pass| pass.roster.as_ref()?.resume_ms);
-        [self.next_ms, round_ms, self.orders.next_ms()]
+            .and_then(|pass| pass.roster.as_ref()?.resume_at);
+        [self.next_due, round_at, self.orders.next_due()]
             .into_iter()
             .flatten()
             .min()
@@ -140,7 +141,7 @@ impl Collector {
 
     /// Schedules the first pass, one interval after the first turn.
     pub(crate) fn begin_schedule(&mut self, env: &Env) {
-        if env.shard == 0 && self.next_ms.is_none() {
+        if env.shard == 0 && self.next_due.is_none() {
             self.schedule_pass(env);
         }
     }
@@ -151,14 +152,14 @@ impl Collector {
         let draw = (env.secret ^ self.passes).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
         let jitter_ms = draw % (interval_ms / 10).max(1);
         let wait_ms = interval_ms.saturating_add(jitter_ms);
-        self.next_ms = Some(env.now.mono_ms.saturating_add(wait_ms));
+        self.next_due = Some(env.now.mono.saturating_add(wait_ms));
     }
 
     /// Starts the scheduled pass if it is due, or skips it if another pass is still running or another node leads.
     pub(crate) fn collect_if_due(&mut self, cx: &mut Context<'_, Self>) {
-        self.orders.answer_due_calls(cx.now.mono_ms, cx);
+        self.orders.answer_due_calls(cx.now.mono, cx);
         self.continue_roster(cx);
-        if self.next_ms.is_none_or(|at_ms| cx.now.mono_ms < at_ms) {
+        if self.next_due.is_none_or(|at| cx.now.mono < at) {
             return;
         }
 
@@ -312,7 +313,7 @@ impl Collector {
             return;
         };
 
-        cx.metrics.collected(&sum, cx.now.wall_ms);
+        cx.metrics.collected(&sum, cx.now.wall);
         if let Some(blobs) = cx.directory.blobs() {
             cx.effect(move |_| (blobs.on_pass)(&sum));
         }

@@ -6,6 +6,7 @@
 //! has more than three allowances beyond a limit.
 
 use crate::core::budget::Minute;
+use drover_common::time::MonoTime;
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 
@@ -92,7 +93,7 @@ pub(crate) struct Allowances {
     pub(crate) announced: HashSet<Hash>,
     /// When any of the workspace's devices was last removed, on the monotonic clock. For `REMOVAL_MS` from then, the
     /// authorizers' HANDSHAKE frames may use the allowances for a removal.
-    pub(crate) removed_ms: Option<u64>,
+    pub(crate) removed_at: Option<MonoTime>,
 }
 
 impl Allowances {
@@ -103,8 +104,8 @@ impl Allowances {
     }
 
     /// Whether a device was removed within the last [`REMOVAL_MS`].
-    pub(crate) fn is_removing(&self, mono_ms: u64) -> bool {
-        self.removed_ms.is_some_and(|at_ms| mono_ms < at_ms + REMOVAL_MS)
+    pub(crate) fn is_removing(&self, mono: MonoTime) -> bool {
+        self.removed_at.is_some_and(|at| mono < at + REMOVAL_MS)
     }
 }
 

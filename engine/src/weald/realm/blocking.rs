@@ -3,6 +3,7 @@
 use super::directory::Directory;
 use super::inspect::TransparencyLog;
 use super::{Realm, records};
+use drover_common::time::WallTime;
 use drover_storage::control::Names;
 use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::Token;
@@ -29,11 +30,11 @@ pub fn invite_has_expired(
     store: &dyn Store,
     realm: &RealmId,
     token: &Token,
-    now_ms: u64,
+    now: WallTime,
 ) -> Result<bool, StoreError> {
     let partition = Partition::main(realm.clone());
     match wait(|done| store.get(partition, records::invite_key(token), done))? {
-        Some(bytes) => Ok(records::get::<records::Invite>(&bytes)?.expires_ms <= now_ms),
+        Some(bytes) => Ok(records::get::<records::Invite>(&bytes)?.expires_ms <= now.as_ms()),
         None => Ok(true),
     }
 }

@@ -8,6 +8,7 @@ use super::records;
 use super::records::{Genesis, Invite, InviteState};
 use super::terms::{Limit, Terms};
 use crate::weald::limits::BOOTSTRAP_MS;
+use drover_common::time::WallTime;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::{Hash, PublicKey, Signature, Token};
@@ -103,10 +104,10 @@ pub fn genesis_fingerprint(public_key: &[u8; 32]) -> Hash {
 ///
 /// # Errors
 /// See [`MintError`].
-pub fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Result<Minted, MintError> {
+pub fn mint(realm: &RealmId, now: WallTime, first: bool) -> Result<Minted, MintError> {
     let mut random = [0; RANDOM_BYTES];
     getrandom::fill(&mut random)?;
-    mint_from(&random, realm, now_ms, first)
+    mint_from(&random, realm, now, first)
 }
 
 /// How many random bytes it takes to create a workspace. They become the genesis key, the invite's token, its
@@ -121,7 +122,7 @@ pub const RANDOM_BYTES: usize = 32 + 16 + 32 + 32 + 8;
 pub fn mint_from(
     random: &[u8; RANDOM_BYTES],
     realm: &RealmId,
-    now_ms: u64,
+    now: WallTime,
     first: bool,
 ) -> Result<Minted, MintError> {
     let take = |range: std::ops::Range<usize>| &random[range];
@@ -143,8 +144,8 @@ pub fn mint_from(
         token,
         workspace: Hash::of(&[realm.0.as_bytes()]).0,
         issuer: PublicKey(public_key),
-        issued_at_ms: now_ms,
-        expires_ms: now_ms + BOOTSTRAP_MS,
+        issued_at_ms: now.as_ms(),
+        expires_ms: (now + BOOTSTRAP_MS).as_ms(),
         uses: 1,
         code_hash: Hash(code_hash),
         scopes: Vec::new(),
@@ -161,7 +162,7 @@ pub fn mint_from(
         remaining: 1,
         state: InviteState::Live,
         bootstrap: true,
-        stored_ms: now_ms,
+        stored_ms: now.as_ms(),
         expires_ms: record.expires_ms,
         code_hash,
         uses: 1,
@@ -174,7 +175,7 @@ pub fn mint_from(
         public_key,
         token: token.0,
         redeemed_ms: None,
-        created_ms: Some(now_ms),
+        created_ms: Some(now.as_ms()),
     };
     let fingerprint = genesis_fingerprint(&public_key);
 

@@ -4,6 +4,7 @@ use super::Realm;
 use super::records::{InviteState, VoidReason};
 use super::terms::State;
 use crate::core::Cause;
+use drover_common::time::WallTime;
 use drover_wire::id::{EntryHash, Token};
 
 /// The most removed devices that a workspace remembers while it is in memory. The store has no list of them, so a
@@ -40,13 +41,13 @@ impl Realm {
 
     /// Why a token has no [live invite](Self::live_invite).
     #[cold]
-    pub(crate) fn why_not_live(&self, token: &Token, wall_ms: u64) -> Cause {
+    pub(crate) fn why_not_live(&self, token: &Token, wall: WallTime) -> Cause {
         match self.invites.get(token) {
             None => Cause::InviteUnknown,
             Some(invite) if invite.state == InviteState::Revoked => Cause::InviteRevoked,
             // The collector also marks an expired invite as spent, so only the time tells an expired invite from a
             // used-up one.
-            Some(invite) if invite.expires_ms <= wall_ms => Cause::InviteExpired,
+            Some(invite) if invite.expires_ms <= wall.as_ms() => Cause::InviteExpired,
             Some(_) => Cause::InviteUsedUp,
         }
     }

@@ -15,6 +15,7 @@
 use crate::core::Cause;
 use crate::weald::limits::ROTATION_PAUSE_MS;
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
 use drover_wire::weald::access;
 use drover_wire::weald::access::{AccessSet, Quorum, quorum_message};
@@ -35,7 +36,7 @@ pub(crate) struct Probation {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GenesisGate<'a> {
     /// The seats that are currently reserved on the bootstrap invite, each as the device's entry hash and the expiry.
-    pub(crate) reservations: &'a [(EntryHash, u64)],
+    pub(crate) reservations: &'a [(EntryHash, WallTime)],
 }
 
 /// The effects of an accepted access set.
@@ -105,9 +106,9 @@ pub(crate) fn device_count(set: &AccessSet) -> usize {
 pub(crate) struct Chain {
     pub(crate) head: Option<Head>,
     pub(crate) probations: HashMap<PublicKey, Probation>,
-    /// For each recovery key in an [`Acceptance::rotation_paused`], the time of that acceptance in Unix milliseconds.
+    /// For each recovery key in an [`Acceptance::rotation_paused`], the time of that acceptance.
     /// The key may not sign a rotation for a day from then.
-    pub(crate) rotations: HashMap<PublicKey, u64>,
+    pub(crate) rotations: HashMap<PublicKey, WallTime>,
 }
 
 type Validated<T> = Result<T, Refusal>;
@@ -143,7 +144,7 @@ impl Chain {
         &self,
         set: &AccessSet,
         salt: &Salt,
-        wall_ms: u64,
+        wall: WallTime,
         gate: Option<GenesisGate<'_>>,
     ) -> Validated<Acceptance> {
         set.check_shape()
@@ -154,8 +155,8 @@ impl Chain {
         // Every authorizer and recovery key must also be among the set's entries.
         let validated = require(set.authorizers.iter().chain(&set.recovery).all(listed)).and_then(|()| {
             match &self.head {
-                None => self.validate_genesis(set, salt, wall_ms, gate),
-                Some(head) => self.validate_successor(head, set, &entries, salt, wall_ms),
+                None => self.validate_genesis(set, salt, wall, gate),
+                Some(head) => self.validate_successor(head, set, &entries, salt, wall),
             }
         });
 
@@ -171,7 +172,7 @@ impl Chain {
         &self,
         set: &AccessSet,
         salt: &Salt,
-        wall_ms: u64,
+        wall: WallTime,
         gate: Option<GenesisGate<'_>>,
     ) -> Validated<Acceptance> {
         require_or(
@@ -196,7 +197,7 @@ impl Chain {
             let holds_seat = gate
                 .reservations
                 .iter()
-                .any(|(hash, expires)| *hash == entry && wall_ms < *expires);
+                .any(|(hash, expires)| *hash == entry && wall < *expires);
             require_or(holds_seat, Cause::FounderWithoutSeat)?;
             founder = Some(entry);
         }
@@ -217,7 +218,7 @@ impl Chain {
         set: &AccessSet,
         entries: &HashSet<EntryHash>,
         salt: &Salt,
-        wall_ms: u64,
+        wall: WallTime,
     ) -> Validated<Acceptance> {
         let prior = &head.set;
         require_or(
@@ -268,7 +269,7 @@ impl Chain {
                 founder: None,
             }
         } else {
-            let rotation = self.validate_rotation(head, set, &removed, salt, wall_ms)?;
+            let rotation = self.validate_rotation(head, set, &removed, salt, wall)?;
             // The signer is a recovery key, and only an authorizer may change the quorum.
             require(same_quorum)?;
             Acceptance {
@@ -314,11 +315,11 @@ impl Chain {
         set: &AccessSet,
         removed: &[EntryHash],
         salt: &Salt,
-        wall_ms: u64,
+        wall: WallTime,
     ) -> Validated<Rotation> {
         let prior = &head.set;
-        let paused_since_ms = self.rotations.get(&set.signer);
-        require(paused_since_ms.is_none_or(|&at| wall_ms >= at.saturating_add(ROTATION_PAUSE_MS)))?;
+        let paused_since = self.rotations.get(&set.signer);
+        require(paused_since.is_none_or(|&at| wall >= at.saturating_add(ROTATION_PAUSE_MS)))?;
 
         // The signer leaves the list of recovery keys, and one new key takes its place. Only the signer's entry is
         // removed.
@@ -464,9 +465,9 @@ mod tests {
         let mut chain = Chain::default();
         for step in file["steps"].as_array().expect("steps") {
             let what = &step["name"];
-            let at_ms = step["at_ms"].as_u64().expect("a time");
+            let at = WallTime::from_ms(step["at_ms"].as_u64().expect("a time"));
             let set = AccessSet::decode(&bytes(&step["set"])).expect("a set");
-            let validated = chain.validate(&set, &salt, at_ms, None);
+            let validated = chain.validate(&set, &salt, at, None);
             let code = validated.as_ref().err().map(|refusal| {
                 let code = refusal.code;
                 format!("{}/{}", code.class().as_str(), code.as_str())
@@ -484,7 +485,7 @@ mod tests {
             }
             chain
                 .rotations
-                .extend(acceptance.rotation_paused.iter().map(|key| (*key, at_ms)));
+                .extend(acceptance.rotation_paused.iter().map(|key| (*key, at)));
             if let Some(rotation) = acceptance.rotation {
                 let opened = Probation {
                     introduced_version: set.version,

@@ -1,6 +1,7 @@
 //! The results of a collector pass (docs/reference/monitoring.md). They hold only counts, never identifiers.
 
 use crate::weald::metrics::Metrics;
+use drover_common::time::WallTime;
 use minicbor::{Decode, Encode};
 use std::ops::AddAssign;
 
@@ -122,9 +123,9 @@ impl AddAssign for Collected {
 
 impl Metrics {
     /// Adds a collector pass's results to the metrics, and records its time if no step failed.
-    pub(crate) fn collected(&self, sum: &Collected, wall_ms: u64) {
+    pub(crate) fn collected(&self, sum: &Collected, wall: WallTime) {
         if sum.steps_failed == 0 {
-            self.collector_passed_ms.set(wall_ms);
+            self.collector_passed_ms.set(wall.as_ms());
         }
         self.collected_handles.add(sum.push_handles_dropped);
         self.collected_prior_wraps.add(sum.recovery_wraps_dropped);

@@ -21,6 +21,7 @@ use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
 use super::owners::Owners;
 use super::records::Handoff;
+use drover_common::time::WallTime;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::control::{DirectoryEntry, DirectoryKind};
@@ -39,7 +40,7 @@ struct Unfounded {
     realm: RealmId,
     salt: Salt,
     /// The devices that hold an unused seat on the bootstrap invite, each with the seat's expiry.
-    founders: HashMap<EntryHash, u64>,
+    founders: HashMap<EntryHash, WallTime>,
 }
 
 #[derive(Default)]
@@ -435,7 +436,11 @@ impl Directory {
 
     /// Sets the devices that may found a workspace, each with the expiry of its seat on the bootstrap invite, and the
     /// salt of their entry hashes. `None` once the workspace has an access set.
-    pub(crate) fn set_founders(&self, realm: &RealmId, founders: Option<(Salt, HashMap<EntryHash, u64>)>) {
+    pub(crate) fn set_founders(
+        &self,
+        realm: &RealmId,
+        founders: Option<(Salt, HashMap<EntryHash, WallTime>)>,
+    ) {
         self.write(|m| {
             m.unfounded.retain(|u| &u.realm != realm);
             if let Some((salt, founders)) = founders
@@ -451,14 +456,14 @@ impl Directory {
     }
 
     /// The workspace this device is founding.
-    pub(crate) fn founding(&self, device: &PublicKey, wall_ms: u64) -> Option<RealmId> {
+    pub(crate) fn founding(&self, device: &PublicKey, wall: WallTime) -> Option<RealmId> {
         self.read(|m| {
             m.unfounded
                 .iter()
                 .find(|u| {
                     u.founders
                         .get(&EntryHash::of(device, &u.salt))
-                        .is_some_and(|&e| wall_ms < e)
+                        .is_some_and(|&e| wall < e)
                 })
                 .map(|u| u.realm.clone())
         })

@@ -3,6 +3,7 @@
 use super::Realm;
 use super::meter::Totals;
 use super::terms::{LIMIT_MAX, Limit, OwnLimits, State, control_limit};
+use drover_common::time::MonoTime;
 use drover_storage::Generation;
 
 /// What a workspace holds. It changes only while the workspace is loaded.
@@ -150,7 +151,7 @@ const RATE_WINDOW_MS_MAX: u64 = 10_000;
 #[derive(Default)]
 pub(crate) struct Rates {
     /// When `bytes` were counted, on the monotonic clock.
-    at_ms: u64,
+    at: MonoTime,
     bytes: [u64; 2],
     per_second: Option<[u64; 2]>,
 }
@@ -158,8 +159,8 @@ pub(crate) struct Rates {
 impl Rates {
     /// The rates in and out in bytes per second, given the total `bytes` in and out so far. Returns `None` if there is
     /// no usable earlier sample; the caller then has to ask again after [`RATE_WINDOW_MS`].
-    pub(crate) fn measure(&mut self, bytes: [u64; 2], mono_ms: u64) -> Option<[u64; 2]> {
-        let elapsed_ms = mono_ms.saturating_sub(self.at_ms);
+    pub(crate) fn measure(&mut self, bytes: [u64; 2], mono: MonoTime) -> Option<[u64; 2]> {
+        let elapsed_ms = mono.ms_since(self.at);
         let is_idle = bytes == self.bytes;
         if elapsed_ms < RATE_WINDOW_MS {
             // It is too early for a new sample, so the previous rates are repeated. Rates of zero are not repeated once
@@ -173,11 +174,11 @@ impl Rates {
                 .saturating_mul(1000)
                 .div_ceil(elapsed_ms)
         };
-        let is_known = is_idle || (self.at_ms > 0 && elapsed_ms <= RATE_WINDOW_MS_MAX);
+        let is_known = is_idle || (self.at > MonoTime::ZERO && elapsed_ms <= RATE_WINDOW_MS_MAX);
         let per_second = is_known.then(|| [0, 1].map(rate));
 
         *self = Self {
-            at_ms: mono_ms,
+            at: mono,
             bytes,
             per_second,
         };
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn a_rate_is_never_an_average_over_a_long_time() {
         let mut rates = Rates::default();
-        for (mono_ms, bytes, expected) in [
+        for (mono, bytes, expected) in [
             (5_000, 700, None),
             (5_500, 800, None),
             (7_000, 1700, Some(500)),
@@ -205,8 +206,8 @@ mod tests {
             (90_000, 9900, None),
             (91_000, 9900, Some(0)),
         ] {
-            let measured = rates.measure([bytes, 2 * bytes], mono_ms);
-            assert_eq!(measured, expected.map(|rate| [rate, 2 * rate]), "at {mono_ms}");
+            let measured = rates.measure([bytes, 2 * bytes], MonoTime::from_ms(mono));
+            assert_eq!(measured, expected.map(|rate| [rate, 2 * rate]), "at {mono}");
         }
     }
 }

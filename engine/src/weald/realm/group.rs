@@ -10,6 +10,7 @@ use crate::core::outbox::Outbound;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::{BACKLOG_ENTRIES_MAX, BACKLOG_MINUTES, PUSH_HEADS_BYTES_MAX};
 use bytes::Bytes;
+use drover_common::time::{MonoTime, WallTime};
 use drover_storage::ids::Summary;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::{GroupId, Hash};
@@ -207,31 +208,31 @@ struct Undelivered {
     bytes: u64,
     /// Each minute, a tenth of the backlog limit is subtracted from `bytes`. This is the wall time up to which that has
     /// been done.
-    since_ms: u64,
+    since: WallTime,
 }
 
 impl Backlog {
     /// Updates and returns the device's undelivered bytes. A tenth of `limit` is subtracted for each full minute that
     /// has not been accounted for yet, so that a writer to a group which nobody reads is not refused for good.
-    pub(crate) fn of(&mut self, device: DeviceIdx, wall_ms: u64, limit: u64) -> u64 {
+    pub(crate) fn of(&mut self, device: DeviceIdx, wall: WallTime, limit: u64) -> u64 {
         let Some(sum) = self.by_device.get_mut(&device) else {
             return 0;
         };
 
-        let has_clock_stepped_back = wall_ms < sum.since_ms;
-        if wall_ms >= sum.since_ms + MINUTE_MS || has_clock_stepped_back {
-            let minutes = wall_ms.saturating_sub(sum.since_ms) / MINUTE_MS;
+        let has_clock_stepped_back = wall < sum.since;
+        if wall >= sum.since + MINUTE_MS || has_clock_stepped_back {
+            let minutes = wall.ms_since(sum.since) / MINUTE_MS;
             let forgiven = limit.div_ceil(BACKLOG_MINUTES).saturating_mul(minutes);
             sum.bytes = sum.bytes.saturating_sub(forgiven);
-            sum.since_ms = match sum.bytes {
-                0 => wall_ms,
-                _ => wall_ms.min(sum.since_ms + minutes * MINUTE_MS),
+            sum.since = match sum.bytes {
+                0 => wall,
+                _ => wall.min(sum.since + minutes * MINUTE_MS),
             };
         }
         sum.bytes
     }
 
-    pub(crate) fn add(&mut self, seq: u64, bytes: u32, device: DeviceIdx, wall_ms: u64) {
+    pub(crate) fn add(&mut self, seq: u64, bytes: u32, device: DeviceIdx, wall: WallTime) {
         self.entries.push_back(BacklogEntry {
             seq,
             bytes,
@@ -239,7 +240,7 @@ impl Backlog {
         });
         let first = Undelivered {
             bytes: 0,
-            since_ms: wall_ms,
+            since: wall,
         };
         self.by_device.entry(device).or_insert(first).bytes += u64::from(bytes);
 
@@ -310,9 +311,9 @@ pub(crate) struct Group {
     pub(crate) ingress: HashMap<DeviceIdx, crate::core::budget::Minute>,
     /// When either of the group's two indexes was last used, on the monotonic clock. The longest unused are evicted
     /// first.
-    pub(crate) used_ms: u64,
+    pub(crate) used_at: MonoTime,
     /// Monotonic time until which index pages that a request needed stay cached, if the memory budget allows.
-    pub(crate) cached_until_ms: u64,
+    pub(crate) cached_until: MonoTime,
     /// The reads of the group's indexes that are in flight.
     pub(crate) reads: Vec<IndexRead>,
     /// Set from the loss of the group's id files until the new ones have been searched with success.
@@ -320,7 +321,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn new(id: GroupId, realm: RealmIdx, now_ms: u64) -> Self {
+    pub(crate) fn new(id: GroupId, realm: RealmIdx, now: MonoTime) -> Self {
         Self {
             id,
             realm,
@@ -331,8 +332,8 @@ impl Group {
             run: EnvelopeRun::default(),
             backlog: Backlog::default(),
             ingress: HashMap::new(),
-            used_ms: now_ms,
-            cached_until_ms: 0,
+            used_at: now,
+            cached_until: MonoTime::ZERO,
             reads: Vec::new(),
             has_lost_files: false,
         }
@@ -476,27 +477,34 @@ mod tests {
     fn backlog_counts_what_no_other_subscriber_was_sent() {
         let [five, six] = [5, 6].map(DeviceIdx::from_position);
         let mut backlog = Backlog::default();
-        backlog.add(1, 10, five, 0);
-        backlog.add(2, 20, six, 0);
-        backlog.add(3, 30, five, 0);
+        backlog.add(1, 10, five, WallTime::ZERO);
+        backlog.add(2, 20, six, WallTime::ZERO);
+        backlog.add(3, 30, five, WallTime::ZERO);
         backlog.sent(1, 2, Some(six));
-        assert_eq!([five, six].map(|device| backlog.of(device, 0, 100)), [30, 20]);
+        assert_eq!(
+            [five, six].map(|device| backlog.of(device, WallTime::ZERO, 100)),
+            [30, 20]
+        );
         backlog.sent(0, 9, None);
-        assert_eq!([five, six].map(|device| backlog.of(device, 0, 100)), [0, 0]);
+        assert_eq!(
+            [five, six].map(|device| backlog.of(device, WallTime::ZERO, 100)),
+            [0, 0]
+        );
     }
 
     #[test]
     fn each_minute_from_the_first_byte_forgives_a_tenth_of_the_limit() {
         let (mut backlog, device) = (Backlog::default(), DeviceIdx::from_position(5));
-        backlog.add(1, 95, device, 1_000);
-        let sums = [60_999, 61_000, 150_000, 181_000].map(|wall_ms| backlog.of(device, wall_ms, 100));
+        backlog.add(1, 95, device, WallTime::from_ms(1_000));
+        let sums =
+            [60_999, 61_000, 150_000, 181_000].map(|wall| backlog.of(device, WallTime::from_ms(wall), 100));
         assert_eq!(sums, [95, 85, 75, 65]);
-        let sums = [0, 60_000].map(|wall_ms| backlog.of(device, wall_ms, 100));
+        let sums = [0, 60_000].map(|wall| backlog.of(device, WallTime::from_ms(wall), 100));
         assert_eq!(sums, [65, 55], "a clock that stepped back starts a new minute");
-        assert_eq!(backlog.of(device, 9_000_500, 100), 0);
-        backlog.add(2, 100, device, 9_000_500);
+        assert_eq!(backlog.of(device, WallTime::from_ms(9_000_500), 100), 0);
+        backlog.add(2, 100, device, WallTime::from_ms(9_000_500));
         assert_eq!(
-            backlog.of(device, 9_060_499, 100),
+            backlog.of(device, WallTime::from_ms(9_060_499), 100),
             100,
             "idle time gives no credit"
         );

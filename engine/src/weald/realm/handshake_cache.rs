@@ -6,6 +6,7 @@
 
 use crate::weald::ids::GroupIdx;
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_storage::log::Record;
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ pub(crate) struct CachedHandshakes {
     messages: Vec<Bytes>,
     bytes: usize,
     /// When a replay last asked for a handshake, on the monotonic clock.
-    used_ms: u64,
+    used_at: MonoTime,
 }
 
 impl CachedHandshakes {
@@ -30,8 +31,8 @@ impl CachedHandshakes {
         self.messages.is_empty()
     }
 
-    pub(crate) fn is_unused(&self, now_ms: u64) -> bool {
-        self.used_ms + UNUSED_MS <= now_ms
+    pub(crate) fn is_unused(&self, now: MonoTime) -> bool {
+        self.used_at + UNUSED_MS <= now
     }
 
     /// The page that the store would return, as far as the copy reaches.
@@ -40,9 +41,9 @@ impl CachedHandshakes {
         from: u64,
         records_max: usize,
         bytes_max: usize,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Vec<Record> {
-        self.used_ms = now_ms;
+        self.used_at = now;
 
         let mut page = Vec::new();
         let mut page_bytes = 0;

@@ -8,6 +8,7 @@ use crate::core::budget::Minute;
 use crate::weald::ids::workspace_name;
 use crate::weald::limits::DAY_MS;
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::StoreError;
 use drover_storage::blob::{URL_LIFETIME_S, UploadId};
 use drover_storage::control::Write;
@@ -112,14 +113,15 @@ pub(crate) struct Mark {
 impl Mark {
     pub(crate) const UNFINISHED: Self = Self { until_ms: None };
 
-    pub(crate) fn until(wall_ms: u64) -> Self {
+    pub(crate) fn until(wall: WallTime) -> Self {
         Self {
-            until_ms: Some(wall_ms),
+            until_ms: Some(wall.as_ms()),
         }
     }
 
-    pub(crate) fn has_expired(self, wall_ms: u64) -> bool {
-        self.until_ms.is_some_and(|until_ms| wall_ms >= until_ms)
+    pub(crate) fn has_expired(self, wall: WallTime) -> bool {
+        self.until_ms
+            .is_some_and(|until_ms| wall >= WallTime::from_ms(until_ms))
     }
 
     pub(crate) fn record_key((group, hash): Key) -> Vec<u8> {
@@ -306,8 +308,9 @@ impl Ledger {
     }
 
     /// The bytes of the unclaimed objects whose upload URL is still valid. Some of them may have arrived already.
-    pub(crate) fn uploadable_bytes(&self, wall_ms: u64) -> u64 {
-        let is_uploadable = |object: &&Object| object.claimed_ms.is_none() && wall_ms <= object.expires_ms;
+    pub(crate) fn uploadable_bytes(&self, wall: WallTime) -> u64 {
+        let is_uploadable =
+            |object: &&Object| object.claimed_ms.is_none() && wall <= WallTime::from_ms(object.expires_ms);
         self.objects
             .values()
             .filter(is_uploadable)
@@ -357,17 +360,17 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn request(&mut self, wall_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn request(&mut self, wall: WallTime) -> Result<(), Refusal> {
         Self::require(
-            self.requests.fits(wall_ms, 1, REQUESTS_PER_MINUTE),
+            self.requests.fits(wall, 1, REQUESTS_PER_MINUTE),
             Cause::ObjectRequestRate,
         )?;
-        self.requests.add(wall_ms, 1);
+        self.requests.add(wall, 1);
         Ok(())
     }
 
-    pub(crate) fn download(&mut self, wall_ms: u64, bytes: u64) -> Result<(), Refusal> {
-        let today = wall_ms / DAY_MS;
+    pub(crate) fn download(&mut self, wall: WallTime, bytes: u64) -> Result<(), Refusal> {
+        let today = wall.as_ms() / DAY_MS;
         if self.day != today {
             self.day = today;
             self.downloaded_bytes = 0;

@@ -4,6 +4,7 @@ use super::records;
 use super::refusals::{RecentRefusals, Refusals};
 use crate::core::ConnId;
 use bytes::Bytes;
+use drover_common::time::{MonoTime, WallTime};
 use drover_media::Calls;
 use drover_storage::{Generation, StoreError};
 use drover_wire::id::CallId;
@@ -95,15 +96,15 @@ pub(crate) struct Meter {
     /// How many of the open calls had at least two participants when they were last counted.
     pub(crate) talking: u64,
     /// When the calls were last counted, on the monotonic clock.
-    pub(crate) calls_counted_ms: u64,
+    pub(crate) calls_counted_at: MonoTime,
 }
 
 impl Meter {
     /// Counts a frame from one of the workspace's connections.
     #[inline]
-    pub(crate) fn received(&mut self, bytes: usize, wall_ms: u64) {
+    pub(crate) fn received(&mut self, bytes: usize, wall: WallTime) {
         self.counted.bytes_in += bytes as u64;
-        self.counted.last_active_ms = wall_ms;
+        self.counted.last_active_ms = wall.as_ms();
     }
 
     /// The workspace's totals: those read from the store, plus the usage in `counted`. `None` until the stored ones
@@ -135,16 +136,16 @@ impl Meter {
     }
 
     /// Adds the call time since the previous count to the usage.
-    fn count_call_time(&mut self, mono_ms: u64) {
-        self.counted.call_ms += self.talking * mono_ms.saturating_sub(self.calls_counted_ms);
-        self.calls_counted_ms = mono_ms;
+    fn count_call_time(&mut self, mono: MonoTime) {
+        self.counted.call_ms += self.talking * mono.ms_since(self.calls_counted_at);
+        self.calls_counted_at = mono;
     }
 
     /// Counts the call time so far, and then the participants of one call, which somebody has joined or left.
-    pub(crate) fn count_call(&mut self, calls: &Calls<ConnId>, mono_ms: u64, call_id: CallId) {
-        self.count_call_time(mono_ms);
+    pub(crate) fn count_call(&mut self, calls: &Calls<ConnId>, mono: MonoTime, call_id: CallId) {
+        self.count_call_time(mono);
 
-        let is_talking = calls.active(mono_ms, call_id) > 1;
+        let is_talking = calls.active(mono, call_id) > 1;
         let was_talking = if !is_talking && calls.participants(call_id).is_empty() {
             self.calls.remove(&call_id)
         } else {
@@ -155,24 +156,24 @@ impl Meter {
     }
 
     /// Counts the call time so far, and then the participants of all calls, which finds those that have become idle.
-    pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono_ms: u64) {
-        self.count_call_time(mono_ms);
+    pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono: MonoTime) {
+        self.count_call_time(mono);
 
         self.calls
             .retain(|call_id, _| !calls.participants(*call_id).is_empty());
         self.talking = 0;
         for (call_id, is_talking) in &mut self.calls {
-            *is_talking = calls.active(mono_ms, *call_id) > 1;
+            *is_talking = calls.active(mono, *call_id) > 1;
             self.talking += u64::from(*is_talking);
         }
     }
 
     /// The workspace's open calls that are not idle.
-    pub(crate) fn active_calls(&self, calls: &Calls<ConnId>, mono_ms: u64) -> impl Iterator<Item = CallId> {
+    pub(crate) fn active_calls(&self, calls: &Calls<ConnId>, mono: MonoTime) -> impl Iterator<Item = CallId> {
         self.calls
             .keys()
             .copied()
-            .filter(move |call| calls.active(mono_ms, *call) > 0)
+            .filter(move |call| calls.active(mono, *call) > 0)
     }
 
     /// Counts bytes that were queued for the workspace's connections.

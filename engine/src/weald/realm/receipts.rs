@@ -6,6 +6,7 @@
 //! its next pong the device is *silent*, and counts as absent.
 
 use crate::core::wake::Category;
+use drover_common::time::MonoTime;
 use drover_wire::id::EntryHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +45,7 @@ impl Events {
 struct Ping {
     /// The number, as counted by `Events`, of the last message, handshake or call that was sent before the ping.
     follows_event: u64,
-    deadline_ms: u64,
+    deadline: MonoTime,
 }
 
 /// The receipt state of one connected device that is registered for wakes.
@@ -56,11 +57,11 @@ struct Listener {
     ping: Option<Ping>,
     /// The state of the rate limit on pings. Each ping moves this time [`PING_INTERVAL_MS`] further into the future,
     /// and a ping is allowed while it is less than [`PING_BURST`] intervals ahead.
-    paced_until_ms: u64,
+    paced_until: MonoTime,
     is_silent: bool,
     /// When the device's timer for its next ping or its overdue pong fires; see
     /// [`Timers::arm`](crate::core::Timers::arm).
-    armed_ms: Option<u64>,
+    armed_at: Option<MonoTime>,
 }
 
 /// What the shard has to do next so that a connected device either confirms the latest events or is woken for them.
@@ -69,9 +70,9 @@ pub(crate) enum Step {
     /// Nothing is due until the next event.
     Rest,
     /// Nothing is due until this time or a pong.
-    Wait { until_ms: u64 },
+    Wait { until: MonoTime },
     /// The device's connections are to be pinged.
-    Ping { deadline_ms: u64 },
+    Ping { deadline: MonoTime },
     /// The device's pong is overdue, so it now counts as absent and is to be woken for events of these categories.
     Wake(Categories),
 }
@@ -143,22 +144,20 @@ impl Receipts {
     }
 
     /// The time for which the device's timer is armed, for the caller to update. `None` if the device is not tracked.
-    pub(crate) fn timer(&mut self, entry: &EntryHash) -> Option<&mut Option<u64>> {
-        Some(&mut self.listeners.get_mut(entry)?.armed_ms)
+    pub(crate) fn timer(&mut self, entry: &EntryHash) -> Option<&mut Option<MonoTime>> {
+        Some(&mut self.listeners.get_mut(entry)?.armed_at)
     }
 
     /// Decides whether a device is to be pinged, woken or left alone now. The state is updated on the assumption that
     /// the caller carries out the returned step.
-    pub(crate) fn next_step(&mut self, entry: &EntryHash, now_ms: u64) -> Step {
+    pub(crate) fn next_step(&mut self, entry: &EntryHash, now: MonoTime) -> Step {
         let Some(listener) = self.listeners.get_mut(entry) else {
             return Step::Rest;
         };
 
         if let Some(ping) = listener.ping {
-            if now_ms < ping.deadline_ms {
-                return Step::Wait {
-                    until_ms: ping.deadline_ms,
-                };
+            if now < ping.deadline {
+                return Step::Wait { until: ping.deadline };
             }
 
             // The pong is overdue, so the device counts as absent. It rests, which means that the next event pings it
@@ -181,22 +180,20 @@ impl Receipts {
             return Step::Rest;
         }
 
-        // The rate limit is a GCRA: `paced_until_ms` may run ahead of the clock by the length of one burst.
-        let next_ping_at_ms = listener
-            .paced_until_ms
+        // The rate limit is a GCRA: `paced_until` may run ahead of the clock by the length of one burst.
+        let next_ping_at = listener
+            .paced_until
             .saturating_sub((PING_BURST - 1) * PING_INTERVAL_MS);
-        if now_ms < next_ping_at_ms {
-            return Step::Wait {
-                until_ms: next_ping_at_ms,
-            };
+        if now < next_ping_at {
+            return Step::Wait { until: next_ping_at };
         }
 
-        let deadline_ms = now_ms + PONG_TIMEOUT_MS;
-        listener.paced_until_ms = listener.paced_until_ms.max(now_ms) + PING_INTERVAL_MS;
+        let deadline = now + PONG_TIMEOUT_MS;
+        listener.paced_until = listener.paced_until.max(now) + PING_INTERVAL_MS;
         listener.ping = Some(Ping {
             follows_event: self.events.count,
-            deadline_ms,
+            deadline,
         });
-        Step::Ping { deadline_ms }
+        Step::Ping { deadline }
     }
 }

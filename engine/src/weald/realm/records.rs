@@ -3,6 +3,7 @@
 
 use crate::weald::limits::CODE_COOLDOWN_MS;
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::StoreError;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
@@ -148,8 +149,8 @@ pub(crate) struct Grant {
 
 impl Grant {
     /// Whether the grant admits its device now.
-    pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
-        self.voided.is_none() && wall_ms < self.expires_ms
+    pub(crate) fn is_live(&self, wall: WallTime) -> bool {
+        self.voided.is_none() && wall < WallTime::from_ms(self.expires_ms)
     }
 }
 
@@ -251,13 +252,13 @@ pub(crate) struct Seat {
 
 impl Seat {
     /// Whether a joining device still holds this reservation on the invite, and has not used it yet.
-    pub(crate) fn is_running(&self, wall_ms: u64) -> bool {
-        !self.consumed && self.is_reserved(wall_ms)
+    pub(crate) fn is_running(&self, wall: WallTime) -> bool {
+        !self.consumed && self.is_reserved(wall)
     }
 
     /// Whether the reservation is neither released nor expired, even if it was used.
-    pub(crate) fn is_reserved(&self, wall_ms: u64) -> bool {
-        !self.released && wall_ms < self.expires_ms
+    pub(crate) fn is_reserved(&self, wall: WallTime) -> bool {
+        !self.released && wall < WallTime::from_ms(self.expires_ms)
     }
 }
 
@@ -274,8 +275,8 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     /// Whether the counting window or the cooldown is still running.
-    pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
-        self.cooldown_until_ms > wall_ms || self.window_started_ms + CODE_COOLDOWN_MS > wall_ms
+    pub(crate) fn is_live(&self, wall: WallTime) -> bool {
+        self.cooldown_until_ms > wall.as_ms() || self.window_started_ms + CODE_COOLDOWN_MS > wall.as_ms()
     }
 }
 
@@ -362,8 +363,8 @@ struct Expiry {
 
 impl PriorExpiry {
     /// Whether there is a superseded wrap that has expired.
-    pub(crate) fn is_over(&self, wall_ms: u64) -> bool {
-        self.prior.is_some_and(|prior| prior.expires_ms <= wall_ms)
+    pub(crate) fn is_over(&self, wall: WallTime) -> bool {
+        self.prior.is_some_and(|prior| prior.expires_ms <= wall.as_ms())
     }
 }
 
@@ -388,8 +389,11 @@ pub(crate) struct PackageList {
 
 impl PackageList {
     /// The number of packages that can still be served.
-    pub(crate) fn live(&self, wall_ms: u64) -> usize {
-        self.entries.iter().filter(|e| wall_ms < e.expires_ms).count()
+    pub(crate) fn live(&self, wall: WallTime) -> usize {
+        self.entries
+            .iter()
+            .filter(|e| wall < WallTime::from_ms(e.expires_ms))
+            .count()
     }
 }
 
@@ -410,8 +414,8 @@ pub(crate) struct WakeRow {
 
 impl WakeRow {
     /// Whether the registered device may still be woken.
-    pub(crate) fn is_live(&self, wall_ms: u64) -> bool {
-        wall_ms < self.expires_ms
+    pub(crate) fn is_live(&self, wall: WallTime) -> bool {
+        wall < WallTime::from_ms(self.expires_ms)
     }
 }
 

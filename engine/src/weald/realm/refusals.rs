@@ -1,6 +1,7 @@
 //! How often each limit has refused a workspace's clients.
 
 use crate::weald::metrics::Limit;
+use drover_common::time::MonoTime;
 use minicbor::encode::Write;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use std::collections::VecDeque;
@@ -45,13 +46,13 @@ pub(crate) struct RecentRefusals {
 }
 
 impl RecentRefusals {
-    pub(crate) fn add(&mut self, refusals: Refusals, mono_ms: u64) {
+    pub(crate) fn add(&mut self, refusals: Refusals, mono: MonoTime) {
         if refusals == Refusals::default() {
             return;
         }
-        self.forget_old(mono_ms);
+        self.forget_old(mono);
 
-        let minute = mono_ms / MINUTE_MS;
+        let minute = mono.as_ms() / MINUTE_MS;
         match self.minutes.back_mut() {
             Some((newest, counts)) if *newest == minute => {
                 *counts = counts.combine(refusals, u64::saturating_add)
@@ -61,8 +62,8 @@ impl RecentRefusals {
     }
 
     /// Each limit that has refused a client recently, with its count.
-    pub(crate) fn counts(&mut self, mono_ms: u64) -> Vec<(Limit, u64)> {
-        self.forget_old(mono_ms);
+    pub(crate) fn counts(&mut self, mono: MonoTime) -> Vec<(Limit, u64)> {
+        self.forget_old(mono);
 
         let minutes = self.minutes.iter().map(|(_, counts)| *counts);
         let Some(sum) = minutes.reduce(|sum, counts| sum.combine(counts, u64::saturating_add)) else {
@@ -72,8 +73,8 @@ impl RecentRefusals {
         limits.zip(sum.0).filter(|(_, count)| *count > 0).collect()
     }
 
-    fn forget_old(&mut self, mono_ms: u64) {
-        let oldest = (mono_ms / MINUTE_MS).saturating_sub(RECENT_MINUTES);
+    fn forget_old(&mut self, mono: MonoTime) {
+        let oldest = (mono.as_ms() / MINUTE_MS).saturating_sub(RECENT_MINUTES);
         self.minutes.retain(|(minute, _)| *minute >= oldest);
     }
 }
@@ -120,18 +121,30 @@ mod tests {
     fn a_refusal_is_recent_for_five_to_six_minutes() {
         let mut recent = RecentRefusals::default();
         for minute in 0..100 {
-            recent.add(Refusals::only(Limit::LogBytes, 2), minute * MINUTE_MS);
-            recent.add(Refusals::only(Limit::LogBytes, 1), minute * MINUTE_MS + 59_999);
+            recent.add(
+                Refusals::only(Limit::LogBytes, 2),
+                MonoTime::from_ms(minute * MINUTE_MS),
+            );
+            recent.add(
+                Refusals::only(Limit::LogBytes, 1),
+                MonoTime::from_ms(minute * MINUTE_MS + 59_999),
+            );
         }
-        recent.add(Refusals::only(Limit::Calls, 1), 100 * MINUTE_MS);
+        recent.add(
+            Refusals::only(Limit::Calls, 1),
+            MonoTime::from_ms(100 * MINUTE_MS),
+        );
         assert_eq!(recent.minutes.len(), 6);
 
         assert_eq!(
-            recent.counts(100 * MINUTE_MS),
+            recent.counts(MonoTime::from_ms(100 * MINUTE_MS)),
             [(Limit::Calls, 1), (Limit::LogBytes, 15)]
         );
-        assert_eq!(recent.counts(106 * MINUTE_MS - 1), [(Limit::Calls, 1)]);
-        assert_eq!(recent.counts(106 * MINUTE_MS), []);
+        assert_eq!(
+            recent.counts(MonoTime::from_ms(106 * MINUTE_MS - 1)),
+            [(Limit::Calls, 1)]
+        );
+        assert_eq!(recent.counts(MonoTime::from_ms(106 * MINUTE_MS)), []);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use super::records;
 use crate::core::Cause;
 use crate::weald::limits::{CONFLICTING_CONTROLS_MAX, REFUSED_MANIFESTS_KEPT};
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash, PublicKey};
@@ -246,10 +247,10 @@ impl Retention {
     /// Freezes the group, because `conflict` differs from the accepted control of its epoch. The first
     /// `CONFLICTING_CONTROLS_MAX` conflicts are recorded, which lets their keys end the freeze. The accepted control's
     /// key can always end it.
-    pub(crate) fn freeze(&mut self, conflict: &Control, wall_ms: u64) {
+    pub(crate) fn freeze(&mut self, conflict: &Control, wall: WallTime) {
         self.frozen.get_or_insert(Freeze {
             epoch: conflict.epoch,
-            since_ms: wall_ms,
+            since_ms: wall.as_ms(),
         });
 
         let digest = conflict.digest().0;
@@ -260,7 +261,7 @@ impl Retention {
                 epoch: conflict.epoch,
                 verifier: conflict.verifier.0,
                 digest,
-                at_ms: wall_ms,
+                at_ms: wall.as_ms(),
             });
         }
     }
@@ -279,7 +280,13 @@ impl Retention {
     }
 
     /// Records a refused manifest, dropping the oldest one if the list is full.
-    pub(crate) fn refuse(&mut self, manifest: &Manifest, digest: &Hash, fault: ManifestFault, wall_ms: u64) {
+    pub(crate) fn refuse(
+        &mut self,
+        manifest: &Manifest,
+        digest: &Hash,
+        fault: ManifestFault,
+        wall: WallTime,
+    ) {
         if self.refused.iter().any(|r| r.digest == digest.0) {
             return;
         }
@@ -291,7 +298,7 @@ impl Retention {
             epoch: manifest.epoch,
             sequence: manifest.sequence,
             reason: fault.to_string(),
-            at_ms: wall_ms,
+            at_ms: wall.as_ms(),
         });
     }
 }
@@ -352,8 +359,13 @@ mod tests {
             blobs: Vec::new(),
             sig: Signature([0; 64]),
         };
-        state.refuse(&manifest, &manifest.digest(), ManifestFault::Sequence, 5);
-        state.freeze(&control(1, 3, Some(&genesis), 1), 6);
+        state.refuse(
+            &manifest,
+            &manifest.digest(),
+            ManifestFault::Sequence,
+            WallTime::from_ms(5),
+        );
+        state.freeze(&control(1, 3, Some(&genesis), 1), WallTime::from_ms(6));
         for state in [state, Retention::default()] {
             let record = state.record(&GROUP).value.expect("a value");
             assert_eq!(Retention::from_record(GROUP, &record), Ok(state));
@@ -366,7 +378,7 @@ mod tests {
         let mut state = Retention::default();
         for n in 0..=255 {
             for _ in 0..2 {
-                state.freeze(&control(1, n, Some(&genesis), 1), u64::from(n));
+                state.freeze(&control(1, n, Some(&genesis), 1), WallTime::from_ms(u64::from(n)));
             }
             let manifest = Manifest {
                 group: GROUP,
@@ -376,8 +388,18 @@ mod tests {
                 blobs: Vec::new(),
                 sig: Signature([0; 64]),
             };
-            state.refuse(&manifest, &manifest.digest(), ManifestFault::Epoch, 0);
-            state.refuse(&manifest, &manifest.digest(), ManifestFault::Epoch, 0);
+            state.refuse(
+                &manifest,
+                &manifest.digest(),
+                ManifestFault::Epoch,
+                WallTime::ZERO,
+            );
+            state.refuse(
+                &manifest,
+                &manifest.digest(),
+                ManifestFault::Epoch,
+                WallTime::ZERO,
+            );
         }
         assert_eq!(state.conflicting.len(), CONFLICTING_CONTROLS_MAX);
         assert_eq!(state.frozen.map(|f| f.since_ms), Some(0), "the first reason wins");

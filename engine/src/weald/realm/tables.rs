@@ -7,6 +7,7 @@ use super::handshake_cache::CacheSizes;
 use super::terms::State;
 use crate::core::{RealmSlot, Realms};
 use crate::weald::ids::{GroupIdx, RealmIdx, Table};
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_wire::id::GroupId;
 use hashbrown::HashMap;
@@ -145,7 +146,7 @@ impl GroupTable {
     }
 
     /// Discards the state of these realms' groups.
-    pub(crate) fn reset_realms(&mut self, realms: &[RealmIdx], now_ms: u64) {
+    pub(crate) fn reset_realms(&mut self, realms: &[RealmIdx], now: MonoTime) {
         for &group_idx in realms
             .iter()
             .filter_map(|realm| self.by_realm.get(realm))
@@ -153,7 +154,7 @@ impl GroupTable {
         {
             let group = &mut self.groups[group_idx];
             self.cache_sizes.clear(group_idx, &mut group.cached_handshakes);
-            *group = Group::new(group.id, group.realm, now_ms);
+            *group = Group::new(group.id, group.realm, now);
         }
     }
 
@@ -179,9 +180,9 @@ impl GroupTable {
         }
     }
 
-    pub(crate) fn evict_unused_handshakes(&mut self, group: GroupIdx, now_ms: u64) {
+    pub(crate) fn evict_unused_handshakes(&mut self, group: GroupIdx, now: MonoTime) {
         let cached = &mut self.groups[group].cached_handshakes;
-        if cached.is_unused(now_ms) {
+        if cached.is_unused(now) {
             self.cache_sizes.clear(group, cached);
         }
     }

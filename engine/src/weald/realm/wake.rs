@@ -6,6 +6,7 @@ pub use crate::core::wake::{Category, Wake, WakeHandle};
 use super::receipts::Categories;
 use super::records::WakeRow;
 use crate::core::event::Now;
+use drover_common::time::{MonoTime, WallTime};
 use drover_wire::id::EntryHash;
 use std::collections::BTreeMap;
 
@@ -15,25 +16,25 @@ struct Registration {
     row: WakeRow,
     /// The monotonic time at which the device's queued wake, for a message or for a handshake, is due to leave the
     /// queue. Another wake before then would be redundant. 0 if none is queued.
-    queued_until_ms: u64,
+    queued_until: MonoTime,
 }
 
 impl Registration {
     fn wants(&self, category: Category, now: Now) -> bool {
-        self.row.categories & category.bit() != 0 && self.row.is_live(now.wall_ms)
+        self.row.categories & category.bit() != 0 && self.row.is_live(now.wall)
     }
 
     /// Notes a wake as queued. Returns `false` if one that is still queued makes it redundant.
     fn queue(&mut self, category: Category, now: Now, window_ms: u64) -> bool {
         if category == Category::Call {
             // The wake for a call is sent at once, and replaces any queued wake.
-            self.queued_until_ms = 0;
+            self.queued_until = MonoTime::ZERO;
             return true;
         }
-        if now.mono_ms < self.queued_until_ms {
+        if now.mono < self.queued_until {
             return false;
         }
-        self.queued_until_ms = now.mono_ms.saturating_add(window_ms);
+        self.queued_until = now.mono.saturating_add(window_ms);
         true
     }
 }
@@ -53,10 +54,10 @@ pub(crate) struct Registrations {
     by_entry: BTreeMap<EntryHash, Registration>,
     /// Until this monotonic time a handshake needs no scan of the registrations, because every absent device that is
     /// registered for handshakes already has a wake queued.
-    handshakes_quiet_until_ms: u64,
+    handshakes_quiet_until: MonoTime,
     /// Until this monotonic time a message needs no scan of the registrations, because every absent device that is
     /// registered for messages already has a wake queued.
-    messages_quiet_until_ms: u64,
+    messages_quiet_until: MonoTime,
 }
 
 impl Registrations {
@@ -74,17 +75,17 @@ impl Registrations {
     }
 
     /// The expired registrations.
-    pub(crate) fn expired(&self, wall_ms: u64) -> impl Iterator<Item = (EntryHash, WakeHandle)> + '_ {
+    pub(crate) fn expired(&self, wall: WallTime) -> impl Iterator<Item = (EntryHash, WakeHandle)> + '_ {
         self.by_entry
             .iter()
-            .filter(move |(_, r)| !r.row.is_live(wall_ms))
+            .filter(move |(_, r)| !r.row.is_live(wall))
             .map(|(entry, r)| (*entry, WakeHandle(r.row.handle)))
     }
 
     pub(crate) fn insert(&mut self, entry: EntryHash, row: WakeRow) {
         let registration = Registration {
             row,
-            queued_until_ms: 0,
+            queued_until: MonoTime::ZERO,
         };
         self.by_entry.insert(entry, registration);
         self.force_scan();
@@ -97,8 +98,8 @@ impl Registrations {
     /// Makes the next event go through all registrations. Call it when a further device may need wakes, because it has
     /// disconnected or the access set has changed.
     pub(crate) fn force_scan(&mut self) {
-        self.handshakes_quiet_until_ms = 0;
-        self.messages_quiet_until_ms = 0;
+        self.handshakes_quiet_until = MonoTime::ZERO;
+        self.messages_quiet_until = MonoTime::ZERO;
     }
 
     /// Calls `wake` for each device that an event of this category wakes, in the order of their entry hashes.
@@ -112,19 +113,19 @@ impl Registrations {
         is_absent: impl Fn(&EntryHash) -> bool,
         mut wake: impl FnMut(WakeHandle),
     ) {
-        let quiet_until_ms = match category {
+        let quiet_until = match category {
             Category::Call => None,
-            Category::Handshake => Some(self.handshakes_quiet_until_ms),
-            Category::Message => Some(self.messages_quiet_until_ms),
+            Category::Handshake => Some(self.handshakes_quiet_until),
+            Category::Message => Some(self.messages_quiet_until),
         };
         // Every absent device still has a wake queued, so the scan of the registrations below would wake nobody.
-        if quiet_until_ms.is_some_and(|until_ms| now.mono_ms < until_ms) {
+        if quiet_until.is_some_and(|until| now.mono < until) {
             return;
         }
 
         // Later events can skip this scan until the earliest of the queued wakes leaves the queue. If no device is
         // absent, they skip it until `force_scan` is called.
-        let mut all_queued_until_ms = u64::MAX;
+        let mut all_queued_until = MonoTime::MAX;
         for (entry, registration) in &mut self.by_entry {
             if !registration.wants(category, now) || !is_absent(entry) {
                 continue;
@@ -132,14 +133,14 @@ impl Registrations {
             if registration.queue(category, now, window_ms) {
                 wake(WakeHandle(registration.row.handle));
             }
-            all_queued_until_ms = all_queued_until_ms.min(registration.queued_until_ms);
+            all_queued_until = all_queued_until.min(registration.queued_until);
         }
 
         match category {
             // A call's wake has replaced the queued ones, so the next message or handshake must queue them anew.
             Category::Call => self.force_scan(),
-            Category::Handshake => self.handshakes_quiet_until_ms = all_queued_until_ms,
-            Category::Message => self.messages_quiet_until_ms = all_queued_until_ms,
+            Category::Handshake => self.handshakes_quiet_until = all_queued_until,
+            Category::Message => self.messages_quiet_until = all_queued_until,
         }
     }
 
@@ -167,8 +168,11 @@ mod tests {
 
     const WINDOW_MS: u64 = 2_000;
 
-    fn now(mono_ms: u64) -> Now {
-        Now { mono_ms, wall_ms: 1 }
+    fn now(mono: MonoTime) -> Now {
+        Now {
+            mono,
+            wall: WallTime::from_ms(1),
+        }
     }
 
     fn entry(n: u8) -> EntryHash {
@@ -189,74 +193,84 @@ mod tests {
         all
     }
 
-    fn woken(all: &mut Registrations, category: Category, mono_ms: u64) -> Vec<u8> {
+    fn woken(all: &mut Registrations, category: Category, mono: MonoTime) -> Vec<u8> {
         let mut handles = Vec::new();
-        all.wake(
-            category,
-            now(mono_ms),
-            WINDOW_MS,
-            |_| true,
-            |h| handles.push(h.0[0]),
-        );
+        all.wake(category, now(mono), WINDOW_MS, |_| true, |h| handles.push(h.0[0]));
         handles
     }
 
     #[test]
     fn a_queued_wake_is_not_queued_twice() {
         let mut all = registrations(&[1, 7, 4]);
-        assert_eq!(woken(&mut all, Category::Message, 0), [0, 1]);
-        assert!(woken(&mut all, Category::Message, 1_999).is_empty());
+        assert_eq!(woken(&mut all, Category::Message, MonoTime::ZERO), [0, 1]);
+        assert!(woken(&mut all, Category::Message, MonoTime::from_ms(1_999)).is_empty());
         // Device 1 waits for a message already; device 2 does not.
-        assert_eq!(woken(&mut all, Category::Handshake, 500), [2]);
-        assert!(woken(&mut all, Category::Handshake, 1_999).is_empty());
+        assert_eq!(woken(&mut all, Category::Handshake, MonoTime::from_ms(500)), [2]);
+        assert!(woken(&mut all, Category::Handshake, MonoTime::from_ms(1_999)).is_empty());
         assert_eq!(
-            woken(&mut all, Category::Handshake, 2_000),
+            woken(&mut all, Category::Handshake, MonoTime::from_ms(2_000)),
             [1],
             "its message has left"
         );
-        assert_eq!(woken(&mut all, Category::Handshake, 2_500), [2]);
-        assert_eq!(woken(&mut all, Category::Message, 2_500), [0]);
+        assert_eq!(
+            woken(&mut all, Category::Handshake, MonoTime::from_ms(2_500)),
+            [2]
+        );
+        assert_eq!(woken(&mut all, Category::Message, MonoTime::from_ms(2_500)), [0]);
     }
 
     #[test]
     fn a_call_wake_flushes_queued_wakes() {
         let mut all = registrations(&[3, 1]);
-        assert_eq!(woken(&mut all, Category::Message, 0), [0, 1]);
-        assert_eq!(woken(&mut all, Category::Call, 100), [0]);
+        assert_eq!(woken(&mut all, Category::Message, MonoTime::ZERO), [0, 1]);
+        assert_eq!(woken(&mut all, Category::Call, MonoTime::from_ms(100)), [0]);
         assert_eq!(
-            woken(&mut all, Category::Call, 101),
+            woken(&mut all, Category::Call, MonoTime::from_ms(101)),
             [0],
             "calls are never held back"
         );
-        assert_eq!(woken(&mut all, Category::Message, 200), [0]);
+        assert_eq!(woken(&mut all, Category::Message, MonoTime::from_ms(200)), [0]);
     }
 
     #[test]
     fn a_new_candidate_is_found() {
         let mut all = registrations(&[1, 1]);
         let mut handles = Vec::new();
-        let mut message = |all: &mut Registrations, present: u8, mono_ms| {
+        let mut message = |all: &mut Registrations, present: u8, mono| {
             handles.clear();
             let absent = |e: &EntryHash| *e != entry(present);
-            all.wake(Category::Message, now(mono_ms), WINDOW_MS, absent, |h| {
+            all.wake(Category::Message, now(mono), WINDOW_MS, absent, |h| {
                 handles.push(h.0[0])
             });
             handles.clone()
         };
-        assert_eq!(message(&mut all, 0, 0), [1]);
-        assert!(message(&mut all, 9, 1).is_empty(), "no rescan was requested");
+        assert_eq!(message(&mut all, 0, MonoTime::ZERO), [1]);
+        assert!(
+            message(&mut all, 9, MonoTime::from_ms(1)).is_empty(),
+            "no rescan was requested"
+        );
         all.force_scan();
-        assert_eq!(message(&mut all, 9, 2), [0]);
-        assert_eq!(message(&mut all, 9, 2_000), [1], "each has its own window");
-        assert_eq!(message(&mut all, 9, 2_002), [0]);
+        assert_eq!(message(&mut all, 9, MonoTime::from_ms(2)), [0]);
+        assert_eq!(
+            message(&mut all, 9, MonoTime::from_ms(2_000)),
+            [1],
+            "each has its own window"
+        );
+        assert_eq!(message(&mut all, 9, MonoTime::from_ms(2_002)), [0]);
     }
 
     #[test]
     fn without_a_window_every_event_counts() {
         let mut all = registrations(&[1]);
-        for mono_ms in [5, 5, 6] {
+        for mono in [5, 5, 6] {
             let mut count = 0;
-            all.wake(Category::Message, now(mono_ms), 0, |_| true, |_| count += 1);
+            all.wake(
+                Category::Message,
+                now(MonoTime::from_ms(mono)),
+                0,
+                |_| true,
+                |_| count += 1,
+            );
             assert_eq!(count, 1);
         }
     }

@@ -23,6 +23,7 @@ use crate::weald::realm::meter::Meter;
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
 use drover_common::shares::may_take_more;
+use drover_common::time::MonoTime;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant, check_room};
 use drover_wire::id::{CallId, GroupId};
@@ -75,18 +76,18 @@ impl Realtime {
         env: &Env,
     ) -> Result<(), Refusal> {
         let conn = member.conn;
-        let mono_ms = env.now.mono_ms;
+        let mono = env.now.mono;
 
         if matches!(call.kind, DECLINE | BYE) {
-            let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
+            let left = self.calls.leave(mono, call.call_id, call.group, conn);
             left.map_err(|refused| join_refusal(refused, calls_max))?;
-            self.note_participants(call.call_id, Some(&mut *member.meter), mono_ms);
+            self.note_participants(call.call_id, Some(&mut *member.meter), mono);
             return Ok(());
         }
 
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
         self.calls
-            .drop_idle(mono_ms, |ended| self.call_index.update(ended, &[]));
+            .drop_idle(mono, |ended| self.call_index.update(ended, &[]));
 
         // Having rate limit counters for MEDIA marks the connection as one that may be in a call. Only such a
         // connection is removed from its calls when it ends.
@@ -96,21 +97,21 @@ impl Realtime {
             hears: member.session.version >= CALL_VERSION,
         };
 
-        let entered = self.calls.enter(mono_ms, call.call_id, call.group, who);
+        let entered = self.calls.enter(mono, call.call_id, call.group, who);
         if !entered.map_err(|refused| join_refusal(refused, calls_max))? {
             self.open_call(member, call, who, calls_max, env)?;
         }
 
         self.calls.locate(call.call_id, conn, &member.session.peer.source);
-        self.note_participants(call.call_id, Some(&mut *member.meter), mono_ms);
+        self.note_participants(call.call_id, Some(&mut *member.meter), mono);
         Ok(())
     }
 
     /// Brings the index and the workspace's meter in line with a call's participants.
-    fn note_participants(&mut self, call_id: CallId, meter: Option<&mut Meter>, mono_ms: u64) {
+    fn note_participants(&mut self, call_id: CallId, meter: Option<&mut Meter>, mono: MonoTime) {
         self.call_index.update(call_id, self.calls.participants(call_id));
         if let Some(meter) = meter {
-            meter.count_call(&self.calls, mono_ms, call_id);
+            meter.count_call(&self.calls, mono, call_id);
         }
     }
 
@@ -141,7 +142,7 @@ impl Realtime {
 
         let opened = self
             .calls
-            .open(env.now.mono_ms, call.call_id, call.group, who, may_open);
+            .open(env.now.mono, call.call_id, call.group, who, may_open);
         if is_share_taken {
             env.reached(member.realm.index, Limit::Calls);
             let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
@@ -240,12 +241,12 @@ impl Realtime {
         let metrics = &env.metrics;
         let sender = session.media.get_or_insert_default();
         // For experiments, the operator can lift the rate limits. A frame that exceeds them is then forwarded too.
-        let refusal = match sender.charge(now.wall_ms, frame) {
+        let refusal = match sender.charge(now.wall, frame) {
             Err(refusal) if !env.directory.calls().is_uncapped() => Refusal::of(refusal, Cause::MediaRate),
             _ => {
                 let (message, copied) = message.into_framed();
                 let deliver = |to| fx.media(to, &message);
-                if let Some(count) = self.calls.forward(now.mono_ms, frame.call_id, conn, deliver) {
+                if let Some(count) = self.calls.forward(now.mono, frame.call_id, conn, deliver) {
                     metrics.media_forwarded.add(count as u64);
                     metrics.media_forwarded_bytes.add((count * message.len()) as u64);
                     metrics.media_copied_bytes.add(copied as u64);
@@ -260,7 +261,7 @@ impl Realtime {
 
         // Errors about the rate and about not being in the call share one throttle per connection. While it applies,
         // the frame is dropped without an ERROR, and only the operator is told.
-        if !sender.may_complain(now.wall_ms) {
+        if !sender.may_complain(now.wall) {
             fx.refused(conn, FrameTag::MEDIA.declined(refusal.cause));
             return Ok(0);
         }
@@ -278,10 +279,10 @@ impl Realtime {
     }
 
     /// Removes a connection from all its calls. `meter` is that of its realm.
-    pub(crate) fn leave_calls(&mut self, conn: ConnId, mut meter: Option<&mut Meter>, mono_ms: u64) {
+    pub(crate) fn leave_calls(&mut self, conn: ConnId, mut meter: Option<&mut Meter>, mono: MonoTime) {
         for call_id in self.call_index.remove_conn(conn) {
             self.calls.remove(call_id, conn);
-            self.note_participants(call_id, meter.as_deref_mut(), mono_ms);
+            self.note_participants(call_id, meter.as_deref_mut(), mono);
         }
     }
 }

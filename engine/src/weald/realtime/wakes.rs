@@ -8,6 +8,7 @@ use crate::weald::context::env::Env;
 use crate::weald::realm::Realm;
 use crate::weald::realm::receipts::{Categories, Step};
 use crate::weald::realm::tables::RealmTable;
+use drover_common::time::MonoTime;
 use drover_wire::id::EntryHash;
 
 impl Realtime {
@@ -64,12 +65,12 @@ impl Realtime {
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        while let Some((at_ms, (realm_idx, entry))) = self.receipt_timers.pop_due(env.now.mono_ms) {
+        while let Some((at, (realm_idx, entry))) = self.receipt_timers.pop_due(env.now.mono) {
             if let Some(realm) = realms.get_mut(realm_idx)
-                && let Some(armed_ms) = realm.receipts.timer(&entry)
-                && *armed_ms == Some(at_ms)
+                && let Some(armed_at) = realm.receipts.timer(&entry)
+                && *armed_at == Some(at)
             {
-                *armed_ms = None;
+                *armed_at = None;
                 self.pursue_receipt(realm, &entry, env, fx);
             }
         }
@@ -84,14 +85,14 @@ impl Realtime {
             return;
         }
 
-        let next_ms = match realm.receipts.next_step(entry, env.now.mono_ms) {
+        let next_due = match realm.receipts.next_step(entry, env.now.mono) {
             Step::Rest => return,
-            Step::Wait { until_ms } => until_ms,
-            Step::Ping { deadline_ms } => {
+            Step::Wait { until } => until,
+            Step::Ping { deadline } => {
                 for conn in realm.registry.get(entry).into_iter().flatten() {
                     fx.ping(*conn);
                 }
-                deadline_ms
+                deadline
             }
             Step::Wake(unseen) => {
                 // The device counts as absent from now on. Events skip the scan of the registrations while every absent
@@ -104,7 +105,7 @@ impl Realtime {
 
         // Every tracked device has a timer, whether or not it is armed.
         if let Some(timer) = realm.receipts.timer(entry) {
-            self.receipt_timers.arm(timer, next_ms, (realm.index, *entry));
+            self.receipt_timers.arm(timer, next_due, (realm.index, *entry));
         }
     }
 
@@ -134,11 +135,11 @@ impl Realtime {
 
     /// When the shard has to run again for wakes. That is at once if any are queued, which happens when a connection
     /// ends after the turn's wakes were passed to the transport.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
         if self.has_wakes() {
-            return Some(0);
+            return Some(MonoTime::ZERO);
         }
-        self.receipt_timers.next_ms()
+        self.receipt_timers.next_due()
     }
 
     /// Whether any wakes are queued for the next [`Self::hand_over_wakes`].

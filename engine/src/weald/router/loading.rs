@@ -327,7 +327,7 @@ impl Weald {
         if let Some(realm) = self.realms.get(realm_idx) {
             // The directory lists the devices with an unexpired seat on the bootstrap invite, so that any shard can
             // find the workspace that they are founding.
-            realm.note_founders(&self.env.directory, self.env.now.wall_ms);
+            realm.note_founders(&self.env.directory, self.env.now.wall);
         }
 
         for waiter in waiters {
@@ -341,7 +341,7 @@ impl Weald {
     /// Decides whether a realm admits a device. `is_there` says whether the realm is in memory and may be served.
     fn admission_verdict(&self, realm_idx: RealmIdx, device: &PublicKey, is_there: bool) -> Verdict {
         match self.realms.get(realm_idx) {
-            Some(realm) if is_there => match realm.admits(device, self.env.now.wall_ms) {
+            Some(realm) if is_there => match realm.admits(device, self.env.now.wall) {
                 (Admission::Refused, entry) => Verdict::Refused(realm.why_not_admitted(&entry)),
                 (admission, entry) => Verdict::Decided(admission, entry),
             },
@@ -443,7 +443,7 @@ impl Weald {
             // serves the realm.
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
-                    self.tenants.take_over_totals(realm, totals, self.env.now.mono_ms);
+                    self.tenants.take_over_totals(realm, totals, self.env.now.mono);
                     self.run(fx, Tenants::save_totals_if_draining);
                 } else if self.env.is_elsewhere(&self.realms[realm_idx].id) {
                     // The usage was sent here because this node owned the realm, but another node has taken over during
@@ -606,7 +606,7 @@ impl Weald {
                 }
             }
         }
-        self.log.groups.reset_realms(&dropped, self.env.now.mono_ms);
+        self.log.groups.reset_realms(&dropped, self.env.now.mono);
     }
 
     /// Forgets all that this node knows of a workspace that no longer exists.

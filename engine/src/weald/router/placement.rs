@@ -41,7 +41,7 @@ impl Weald {
         self.drop_realms(&stopped, fx);
         // The refusals must be in the meters before `stop_meter` sets their usage aside for the next owners.
         self.tenants
-            .count_refusals(self.env.refused.get_mut(), self.env.now.mono_ms);
+            .count_refusals(self.env.refused.get_mut(), self.env.now.mono);
         for realm in stopped {
             // The next owner may change the founders, sealed invite and frozen groups that the directory has cached.
             let ownership_generation = self.loads.generation(realm);

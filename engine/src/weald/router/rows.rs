@@ -64,12 +64,12 @@ pub(super) fn fill_row(
 
     if let Some(realm) = realm {
         row.contents = Some(Contents::of(realm, env.directory.group_count(&realm.id)));
-        let active_calls = tenants.meter(realm_idx).active_calls(calls, env.now.mono_ms);
+        let active_calls = tenants.meter(realm_idx).active_calls(calls, env.now.mono);
         row.activity = Activity {
             connections: realm.connections().count() as u64,
             calls: active_calls.count() as u64,
-            ingress_bytes: realm.ingress.used(env.now.wall_ms),
+            ingress_bytes: realm.ingress.used(env.now.wall),
         };
     }
-    tenants.fill(row, realm_idx, generation, env.now.mono_ms);
+    tenants.fill(row, realm_idx, generation, env.now.mono);
 }

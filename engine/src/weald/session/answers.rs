@@ -19,6 +19,7 @@ use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
+use drover_common::time::MonoTime;
 use std::sync::Arc;
 
 /// Sends a reply on a group's stream, or on the connection itself if `group` is `None`.
@@ -126,7 +127,7 @@ impl Sessions {
     /// Sends queued replies in order, as far as the outbox has room. Sending stops at a reply that waits for a
     /// write batch after `done`.
     #[inline]
-    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
+    fn send_due(&mut self, conn: ConnId, done: u64, now: MonoTime, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
         let mut full = false;
         let mut progress = false;
@@ -178,12 +179,12 @@ impl Sessions {
 
         if full {
             // Any progress restarts the timeout after which the connection is closed as a slow reader.
-            if progress || session.stalled_ms.is_none() {
-                session.stalled_ms = Some(now);
+            if progress || session.stalled_since.is_none() {
+                session.stalled_since = Some(now);
             }
             // A deadline that has already passed needs no new timer: the earlier timer is due, or has led to this call
             // through `Weald::deadline`.
-            let due = session.stalled_ms.map(|since| since + STALL_MS);
+            let due = session.stalled_since.map(|since| since + STALL_MS);
             if let Some(due) = due.filter(|due| *due > now) {
                 self.arm(conn, due);
             }
@@ -207,7 +208,7 @@ impl Sessions {
         // Stop the timeout for slow readers. It keeps running only if no reply was sent just now and a replay of stored
         // envelopes is still waiting for room in the outbox.
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
-            session.stalled_ms = None;
+            session.stalled_since = None;
         }
 
         if session.replies.is_empty() {
@@ -305,7 +306,7 @@ impl Weald {
 
     /// Sends queued replies in order, until one waits for a batch after `done` or the outbox is full.
     pub(super) fn flush_replies_up_to(&mut self, conn: ConnId, done: u64, fx: &mut dyn Effects) {
-        let now = self.env.now.mono_ms;
+        let now = self.env.now.mono;
         let Some(flushed) = self.sessions.send_due(conn, done, now, fx) else {
             return;
         };

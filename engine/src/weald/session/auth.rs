@@ -92,7 +92,7 @@ pub(super) fn connect(
     }
     let ack = Frame::ConnectAck {
         version,
-        server_time_ms: env.now.wall_ms,
+        server_time_ms: env.now.wall.as_ms(),
         min_enc: u8::from(env.config.min_enc_mls),
     };
     Ok([ack, Frame::AuthChallenge { challenge }].map(|frame| message::frame(&frame)))
@@ -109,7 +109,7 @@ fn auth_state(realm: Option<&Realm>, key_packages_remaining: u32, env: &Env) -> 
         WriteMode::Full
     };
     AuthState {
-        relay_time_ms: env.now.wall_ms,
+        relay_time_ms: env.now.wall.as_ms(),
         key_packages_remaining,
         write_mode,
         min_enc: u8::from(env.config.min_enc_mls),
@@ -126,7 +126,7 @@ fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
         .update(secret)
         .update(&nonce.to_be_bytes());
     hasher
-        .update(&env.now.wall_ms.to_be_bytes())
+        .update(&env.now.wall.as_ms().to_be_bytes())
         .update(&version.to_be_bytes());
     for group in groups {
         hasher.update(&group.0);
@@ -139,7 +139,7 @@ fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
     let packages = realm
         .zip(session.device)
         .and_then(|(realm, device)| realm.package_lists.get(&hash_device(&device)));
-    let key_packages_remaining = packages.map_or(0, |list| list.live(env.now.wall_ms) as u32);
+    let key_packages_remaining = packages.map_or(0, |list| list.live(env.now.wall) as u32);
 
     match session.device {
         Some(PublicKey(ref key)) if session.map => {
@@ -368,7 +368,7 @@ impl Weald {
         // This function is called again once the realm is loaded. A node whose lease is overdue may not serve the realm
         // even from memory, and `when_loaded` then fails the AUTH instead.
         let realm_idx = self.load_realm(&id, fx);
-        let wall_ms = self.env.now.wall_ms;
+        let wall = self.env.now.wall;
         let realm = match self.realms.get_mut(realm_idx) {
             Some(realm) if !self.env.is_lease_overdue() => realm,
             _ => {
@@ -379,7 +379,7 @@ impl Weald {
 
         // An entry is the hash of the device's key with the workspace's salt. If it has changed since the first check,
         // the workspace has been replaced by another of the same name.
-        let (admission, entry) = realm.admits(&device, wall_ms);
+        let (admission, entry) = realm.admits(&device, wall);
         if entry != first_entry || admission == Admission::Refused {
             let cause = realm.why_not_admitted(&entry);
             self.refuse_auth(conn, Refusal::denied(cause), fx);
@@ -417,7 +417,7 @@ impl Weald {
             if let Some(admitting) = &mut session.admitting {
                 admitting.is_over_share = false;
             }
-            let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono_ms);
+            let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono);
             if !unknown.is_empty() {
                 self.claim_groups(conn, realm_idx, unknown, fx);
                 return;
@@ -431,7 +431,7 @@ impl Weald {
         };
         let device_idx = realm.device_idx(&device);
         realm.enter(entry, conn);
-        self.tenants.meter(realm_idx).received(0, wall_ms); // only sets the time of the last activity
+        self.tenants.meter(realm_idx).received(0, wall); // only sets the time of the last activity
         session.realm = Some(realm_idx);
         session.entry = Some(entry);
         session.provisional = admission == Admission::Provisional;
@@ -504,9 +504,9 @@ impl Weald {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
-        let now = self.env.now.mono_ms;
+        let now = self.env.now.mono;
         session.state = state;
-        session.active_ms = now;
+        session.active_at = now;
         let realm = session.realm.and_then(|realm_idx| self.realms.get(realm_idx));
         let ack = auth_ack(session, realm, &self.env);
         let provisional = session.provisional;
@@ -572,7 +572,7 @@ impl Sessions {
             .filter(|(_, conns)| conns.len() >= device_connections + 2)
             .max_by_key(|(entry, conns)| (conns.len(), **entry))
             .ok_or(refusal)?;
-        let last_active = |conn: &ConnId| self.get(*conn).map(|session| session.active_ms);
+        let last_active = |conn: &ConnId| self.get(*conn).map(|session| session.active_at);
         let conn = conns.iter().copied().min_by_key(last_active).ok_or(refusal)?;
         Ok(Some((conn, refusal)))
     }

@@ -23,6 +23,7 @@ use crate::weald::realm::records::{StoredWrap, WakeRow};
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Posted, Waiter, Weald, message};
+use drover_common::time::WallTime;
 use drover_storage::RealmId;
 use drover_wire::id::{PublicKey, Token};
 use drover_wire::weald::access::AccessSet;
@@ -278,7 +279,7 @@ pub(super) fn keys(incoming: &Incoming<'_>, keys: &Keys<'_>) -> Result<Next, Uns
     keys::check_count(keys)?;
     let session = &incoming.session;
     let origin = incoming.origin();
-    let wall_ms = incoming.env.now.wall_ms;
+    let wall = incoming.env.now.wall;
     let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
 
     match keys {
@@ -289,7 +290,7 @@ pub(super) fn keys(incoming: &Incoming<'_>, keys: &Keys<'_>) -> Result<Next, Uns
         }
         Keys::Fetch { device, count } => {
             let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
-            let fetch = Fetch::checked(origin, realm, device, usize::from(*count), wall_ms)?;
+            let fetch = Fetch::checked(origin, realm, device, usize::from(*count), wall)?;
             Ok(Next::Operation(realm_idx, Box::new(fetch)))
         }
         // The table of frames allowed in each session state has already rejected these.
@@ -304,7 +305,7 @@ pub(super) fn wake(
     wake: &frame::Wake<'_>,
 ) -> Result<Next, Unserved> {
     let config = &incoming.env.config;
-    let Now { mono_ms, wall_ms } = incoming.env.now;
+    let Now { mono, wall } = incoming.env.now;
 
     if let frame::Wake::Query = wake {
         let register_url = config.push.as_ref().map(|push| &*push.register_url);
@@ -318,7 +319,7 @@ pub(super) fn wake(
     // A bad expiry makes the frame malformed, as a bad handle does, and gets the same code (docs/protocol/wake.md). It
     // is therefore refused whether or not push is on.
     if let frame::Wake::Register { expires_at_ms, .. } = wake
-        && !(wall_ms + 1..=wall_ms + WAKE_EXPIRY_AHEAD_MS).contains(expires_at_ms)
+        && !(wall + 1..=wall + WAKE_EXPIRY_AHEAD_MS).contains(&WallTime::from_ms(*expires_at_ms))
     {
         return Err(Refusal::plain(Code::PushHandleMalformed, Cause::WakeExpiryInvalid).into());
     }
@@ -337,7 +338,7 @@ pub(super) fn wake(
             categories,
             expires_at_ms,
         } => {
-            if !control.charge_registration(entry, mono_ms) {
+            if !control.charge_registration(entry, mono) {
                 let limit = WAKE_REGISTRATIONS as u64;
                 let retry_after_s = (WAKE_WINDOW_MS / 1000) as u32;
                 return Err(
@@ -350,7 +351,7 @@ pub(super) fn wake(
                 handle,
                 categories,
                 expires_ms: expires_at_ms,
-                updated_ms: wall_ms,
+                updated_ms: wall.as_ms(),
             };
             WakeOp::Register { origin, entry, row }
         }

@@ -17,6 +17,7 @@ use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::{Admission, Realm};
 use crate::weald::refusal::Refusal;
 use crate::weald::{SWEEP_MS, Waiter, Weald};
+use drover_common::time::{MonoTime, WallTime};
 use drover_wire::weald::error::Code;
 
 /// The most timers that are run in one turn. The others stay due, so the next turn follows at once.
@@ -40,14 +41,14 @@ impl Weald {
     /// Runs what is due: connections' deadlines, the pings and wakes of devices that have not confirmed a new envelope,
     /// handshake or call with a pong, the collector, and the periodic eviction of index pages.
     pub(crate) fn run_timers(&mut self, fx: &mut dyn Effects) {
-        let now = self.env.now.mono_ms;
+        let now = self.env.now.mono;
         for _ in 0..TIMERS_MAX {
             let Some((at, conn)) = self.sessions.timers.pop_due(now) else {
                 break;
             };
             // A timer that another has replaced is ignored.
-            if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at)) {
-                session.armed_ms = None;
+            if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_at == Some(at)) {
+                session.armed_at = None;
                 if session.awaits_place {
                     self.sessions.retry.push(conn);
                 }
@@ -58,10 +59,10 @@ impl Weald {
         self.realtime.run_receipt_timers(&mut self.realms, &self.env, fx);
         self.run(fx, Collector::collect_if_due);
 
-        // The sweep of the indexes may take several turns. `next_sweep_ms` moves only after its last step, so it stays
+        // The sweep of the indexes may take several turns. `next_sweep` moves only after its last step, so it stays
         // due until then.
-        if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env, fx) {
-            self.next_sweep_ms = now + SWEEP_MS;
+        if now >= self.next_sweep && self.log.sweep_indexes(&self.sessions.table, &self.env, fx) {
+            self.next_sweep = now + SWEEP_MS;
             self.control.sweep_registered(now);
             self.env.metrics.media_bytes.set(self.realms.media_bytes());
         }
@@ -69,8 +70,8 @@ impl Weald {
 
     /// Acts on the connection's expired deadlines, and arms the timer for the next one.
     pub(crate) fn deadline(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let now = self.env.now.mono_ms;
-        let stalled = |s: &mut Session| s.stalled_ms;
+        let now = self.env.now.mono;
+        let stalled = |s: &mut Session| s.stalled_since;
         // The timeout for a slow reader also applies to closed sessions, whose last frames may wait for a peer that has
         // stopped reading.
         if let Some(since) = self.sessions.get_mut(conn).and_then(stalled)
@@ -107,10 +108,10 @@ impl Weald {
 }
 
 impl Sessions {
-    /// Schedules a check of the connection's deadlines for `at_ms` at the latest.
-    pub(crate) fn arm(&mut self, conn: ConnId, at_ms: u64) {
+    /// Schedules a check of the connection's deadlines for `at` at the latest.
+    pub(crate) fn arm(&mut self, conn: ConnId, at: MonoTime) {
         if let Some(session) = self.table.get_mut(conn) {
-            self.timers.arm(&mut session.armed_ms, at_ms, conn);
+            self.timers.arm(&mut session.armed_at, at, conn);
         }
     }
 
@@ -123,18 +124,20 @@ impl Sessions {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Option<Expired> {
-        let now = env.now.mono_ms;
+        let now = env.now.mono;
         let handshake_ms = env.config.handshake_timeout_ms;
         let idle_ms = env.config.idle_timeout_ms;
         let session = self.get_mut(conn)?;
 
-        let mut next = session.stalled_ms.map_or(u64::MAX, |since| since + STALL_MS);
+        let mut next = session
+            .stalled_since
+            .map_or(MonoTime::MAX, |since| since + STALL_MS);
         match session.state {
             State::Closed => {}
             State::Fresh | State::Challenged | State::Admitting => {
-                if now >= session.opened_ms + handshake_ms {
+                if now >= session.opened_at + handshake_ms {
                     // The outbox is full because the peer does not read, so an ERROR would only delay the close.
-                    if session.stalled_ms.is_some() {
+                    if session.stalled_since.is_some() {
                         return Some(Expired::LoginStalled);
                     }
                     return Some(Expired::Deadline(
@@ -142,33 +145,33 @@ impl Sessions {
                         Cause::LoginTooSlow,
                     ));
                 }
-                next = next.min(session.opened_ms + handshake_ms);
+                next = next.min(session.opened_at + handshake_ms);
             }
             State::Ready | State::Bootstrapping => {
                 // A paused connection does not count as idle.
                 if session.paused {
-                    session.active_ms = now;
+                    session.active_at = now;
                 }
 
                 // An idle connection is pinged, and closed if it stays silent after that.
                 let probe_timeout_ms = PROBE_MS.min(idle_ms);
-                let idle_check_ms = match session.answer_by_ms {
-                    Some(by_ms) if now >= by_ms => {
+                let idle_check_at = match session.answer_by {
+                    Some(by) if now >= by => {
                         return Some(Expired::Deadline(CloseReason::IdleDeadline, Cause::PeerSilent));
                     }
-                    Some(by_ms) => by_ms,
-                    None if now >= session.active_ms + idle_ms => {
-                        session.answer_by_ms = Some(now + probe_timeout_ms);
+                    Some(by) => by,
+                    None if now >= session.active_at + idle_ms => {
+                        session.answer_by = Some(now + probe_timeout_ms);
                         fx.ping(conn);
                         now + probe_timeout_ms
                     }
-                    None => session.active_ms + idle_ms,
+                    None => session.active_at + idle_ms,
                 };
-                next = next.min(idle_check_ms);
+                next = next.min(idle_check_at);
 
                 if session.provisional {
                     let realm = session.realm.and_then(|realm_idx| realms.get(realm_idx));
-                    if session.is_grant_over(realm, env.now.wall_ms) {
+                    if session.is_grant_over(realm, env.now.wall) {
                         return Some(Expired::Grant);
                     }
                     next = next.min(now + PROVISIONAL_CHECK_MS);
@@ -176,7 +179,7 @@ impl Sessions {
             }
         }
 
-        if next != u64::MAX {
+        if next != MonoTime::MAX {
             self.arm(conn, next);
         }
         None
@@ -187,7 +190,7 @@ impl Session {
     /// Whether the session was admitted by a grant (an invite's temporary admission) that has since ended, and its
     /// device is not in the realm's access set.
     #[inline]
-    pub(super) fn is_grant_over(&mut self, realm: Option<&Realm>, wall_ms: u64) -> bool {
+    pub(super) fn is_grant_over(&mut self, realm: Option<&Realm>, wall: WallTime) -> bool {
         if !self.provisional {
             return false;
         }
@@ -195,7 +198,7 @@ impl Session {
             return false;
         };
 
-        let admission = realm.admits_entry(entry, wall_ms);
+        let admission = realm.admits_entry(entry, wall);
         // Once the device is in the set, only its removal ends the session.
         self.provisional = admission != Admission::InSet;
         admission == Admission::Refused

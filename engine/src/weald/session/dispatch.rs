@@ -82,12 +82,12 @@ impl Incoming<'_> {
     /// may. The others are refused as in an outage of the store.
     #[cold]
     fn pass_without_lease(&mut self, frame: &Frame<'_>) -> Result<(), Unserved> {
-        let wall_ms = self.env.now.wall_ms;
+        let wall = self.env.now.wall;
         match frame {
             Frame::Connect { .. } | Frame::Bye { .. } | Frame::Wake(Wake::Query) => Ok(()),
             Frame::Auth { .. } => Err(Unserved::Fatal(Refusal::LAPSED)),
             Frame::Wake(_) => Err(Refusal::plain(Code::PushBackpressure, Cause::NodeNotServing).into()),
-            Frame::Media { .. } if !self.session.media.get_or_insert_default().may_complain(wall_ms) => {
+            Frame::Media { .. } if !self.session.media.get_or_insert_default().may_complain(wall) => {
                 Err(Unserved::Ignored)
             }
             _ => Err(Refusal::LAPSED.into()),
@@ -96,19 +96,19 @@ impl Incoming<'_> {
 
     /// Checks the frame against these preconditions, in order, and stops at the first that it does not meet.
     pub(super) fn pass(&mut self, gates: &[Gate]) -> Result<(), Unserved> {
-        let wall_ms = self.env.now.wall_ms;
+        let wall = self.env.now.wall;
         for gate in gates {
             let realm = self.realm.as_deref();
             let is_founded = || realm.is_some_and(|realm| realm.chain.head.is_some());
             match *gate {
                 Gate::Writable if is_read_only(realm, self.env) => return Err(read_only(self.env).into()),
                 Gate::RelayWritable if self.env.config.read_only => return Err(read_only(self.env).into()),
-                Gate::Granted if self.session.is_grant_over(realm, wall_ms) => {
+                Gate::Granted if self.session.is_grant_over(realm, wall) => {
                     return Err(Unserved::GrantOver);
                 }
                 // A grant is an invite's temporary admission. A founder whose grant has ended stays connected, and the
                 // ACCESS handler refuses its access set instead.
-                Gate::GrantedIfFounded if is_founded() && self.session.is_grant_over(realm, wall_ms) => {
+                Gate::GrantedIfFounded if is_founded() && self.session.is_grant_over(realm, wall) => {
                     return Err(Unserved::GrantOver);
                 }
                 Gate::Rate(budget, limit) => self.charge_frame(budget, limit)?,
@@ -137,7 +137,7 @@ impl Incoming<'_> {
 
     /// Counts the frame against one of the connection's per-minute limits. It is for the caller to log a refusal.
     pub(super) fn charge_window(&mut self, pick: Budget, limit: u32, cause: Cause) -> Result<(), Refusal> {
-        if self.session.charge(pick, self.env.now.wall_ms, limit) {
+        if self.session.charge(pick, self.env.now.wall, limit) {
             Ok(())
         } else {
             Err(Refusal::number(Code::RateLimited, u64::from(limit), cause).after(60))

@@ -100,8 +100,8 @@ impl Sessions {
             map: session.map,
             answers_oversize: session.answers_oversize,
             groups: encode_groups(&session.named)[..].into(),
-            age_ms: env.now.mono_ms.saturating_sub(session.opened_ms),
-            joins: budgets.map_or(0, |budgets| budgets.join.used(env.now.wall_ms)),
+            age_ms: env.now.mono.ms_since(session.opened_at),
+            joins: budgets.map_or(0, |budgets| budgets.join.used(env.now.wall)),
             is_over_share: is_over_share.then_some(true),
         });
 
@@ -123,7 +123,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     }
 
     let source = forwarded.source.into();
-    let mut session = Session::new(Peer { source }, env.now.mono_ms.saturating_sub(forwarded.age_ms));
+    let mut session = Session::new(Peer { source }, env.now.mono.saturating_sub(forwarded.age_ms));
     let device = PublicKey(*forwarded.device);
     session.admitting = Some(Box::new(AdmissionProgress {
         chosen: Some((env.own_realm(forwarded.realm)?, EntryHash(*forwarded.entry))),
@@ -143,7 +143,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     // The JOINs that the first node has counted are charged again, so that the move does not reset the budget.
     for _ in 0..forwarded.joins.min(JOIN_PER_MINUTE) {
         let budgets = session.budgets.get_or_insert_default();
-        budgets.join.charge(env.now.wall_ms, JOIN_PER_MINUTE);
+        budgets.join.charge(env.now.wall, JOIN_PER_MINUTE);
     }
     Some(session)
 }

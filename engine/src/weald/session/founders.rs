@@ -15,6 +15,7 @@ use crate::weald::realm::loads::RealmIo;
 use crate::weald::realm::records;
 use crate::weald::refusal::Refusal;
 use crate::weald::{Pending, Posted, Then, Waiter, Weald};
+use drover_common::time::MonoTime;
 use drover_storage::cluster::{Owner, SLOTS, Slot, SlotSet};
 use drover_storage::control::Names;
 use drover_storage::{Generation, Partition, RealmId};
@@ -105,7 +106,7 @@ pub(crate) struct Founders {
     /// The shards and nodes that have asked which workspace a device is founding, and are answered when the survey
     /// ends.
     waiting: Vec<(Asker, PublicKey)>,
-    paused_until_ms: u64,
+    paused_until: MonoTime,
 }
 
 impl Weald {
@@ -117,7 +118,7 @@ impl Weald {
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Self, Result<Option<RealmId>, Refusal>, &mut dyn Effects) + Send + 'static,
     ) {
-        let here = self.env.directory.founding(&device, self.env.now.wall_ms);
+        let here = self.env.directory.founding(&device, self.env.now.wall);
         if here.is_some() || !self.env.placement.is_shared() {
             then(self, Ok(here), fx);
             return;
@@ -239,12 +240,12 @@ impl Founders {
             .filter_map(|(slot, generation, is_surveyed)| (!is_surveyed).then_some((slot, generation)))
             .collect();
 
-        let has_survey_just_failed = env.now.mono_ms < self.paused_until_ms;
+        let has_survey_just_failed = env.now.mono < self.paused_until;
         if unsurveyed.is_empty()
             || env.shard != SURVEYOR
             || has_survey_just_failed
             || self.waiting.len() >= WAITING_MAX
-            || env.directory.founding(&device, env.now.wall_ms).is_some()
+            || env.directory.founding(&device, env.now.wall).is_some()
         {
             self.tell_who_founds(asker, &device, env, fx);
             return;
@@ -273,7 +274,7 @@ impl Founders {
         // and remove its founders from the directory. If `founding` misses the device for that reason, the later call
         // of `intact` sees the removal, and leaves the workspace's slot out of those that the answer lists as searched.
         // So the answer never wrongly says that the device founds nothing in that slot.
-        let realm = env.directory.founding(device, env.now.wall_ms);
+        let realm = env.directory.founding(device, env.now.wall);
         let surveyed = self.served_slots(env).filter(|(_, _, is_surveyed)| *is_surveyed);
         let slots = env
             .directory
@@ -350,7 +351,7 @@ impl Founders {
         };
         self.surveyed.extend(survey.slots);
         if survey.has_failed {
-            self.paused_until_ms = env.now.mono_ms + PAUSE_MS;
+            self.paused_until = env.now.mono + PAUSE_MS;
         }
         for (asker, device) in std::mem::take(&mut self.waiting) {
             self.tell_who_founds(asker, &device, env, fx);

@@ -157,6 +157,6 @@ impl Incoming<'_> {
         if bound.id != owner {
             return Err(Refusal::denied(Cause::GroupOfOtherWorkspace));
         }
-        Ok(groups.add(Group::new(*group, bound.index, self.env.now.mono_ms)))
+        Ok(groups.add(Group::new(*group, bound.index, self.env.now.mono)))
     }
 }

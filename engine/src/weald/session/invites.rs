@@ -46,7 +46,7 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
 
     Ok(match request {
         Request::Authority => Next::Answer(invite_frame(&Response::Authority(is_authorizer))),
-        Request::List => Next::Answer(invite_frame(&Response::List(list(realm, env.now.wall_ms)))),
+        Request::List => Next::Answer(invite_frame(&Response::List(list(realm, env.now.wall)))),
         Request::Create { record } => Next::Operation(
             realm_idx,
             Box::new(creation(incoming, &realm.id, &device, record)?),
@@ -95,7 +95,7 @@ fn creation(
     body: &[u8],
 ) -> Result<Creation, Unserved> {
     let env = incoming.env;
-    let wall_ms = env.now.wall_ms;
+    let wall = env.now.wall;
     let record = Record::decode(body).map_err(|error| Refusal::of(error, Cause::InviteInvalid))?;
     if record.issuer != *device {
         return Err(Refusal::denied(Cause::InviteInvalid).into());
@@ -115,7 +115,7 @@ fn creation(
     }
     let is_bootstrap = false; // only the relay issues bootstrap invites
     record
-        .judge(is_bootstrap, wall_ms)
+        .judge(is_bootstrap, wall.as_ms())
         .map_err(|fault| Refusal::plain(fault.code(), cause_of_fault(fault)))?;
     if incoming
         .lookups
@@ -135,7 +135,7 @@ fn creation(
         remaining: record.uses,
         state: InviteState::Live,
         bootstrap: false,
-        stored_ms: wall_ms,
+        stored_ms: wall.as_ms(),
         expires_ms: record.expires_ms,
         code_hash: record.code_hash.0,
         uses: record.uses,

@@ -53,7 +53,7 @@ pub(super) fn charge_send(incoming: &mut Incoming<'_>) -> Result<bool, Refusal> 
     let seen_before = std::mem::replace(&mut incoming.session.charged, true);
     if !seen_before
         && let Some(device) = incoming.device()
-        && let Err(refusal) = device.charge_frame(&env.config, env.now.wall_ms)
+        && let Err(refusal) = device.charge_frame(&env.config, env.now.wall)
     {
         env.reached(realm_idx, Limit::SendFrames);
         return Err(refusal);
@@ -75,7 +75,7 @@ pub(super) fn accept_envelope(
     // A frame that is being dispatched again after a wait was charged the first time.
     if !seen_before
         && let Some(device) = incoming.device()
-        && let Err(refusal) = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall_ms)
+        && let Err(refusal) = device.charge_bytes(envelope.ct.len() as u64, &env.config, env.now.wall)
     {
         env.reached(realm_idx, Limit::SendBytes);
         return Err(refusal.into());
@@ -249,7 +249,7 @@ impl Weald {
         let (group, needs_recon) = match replayed {
             Replayed::Waiting => return,
             Replayed::Stalled => {
-                self.sessions.arm(conn, self.env.now.mono_ms + STALL_MS);
+                self.sessions.arm(conn, self.env.now.mono + STALL_MS);
                 return;
             }
             Replayed::Ended { group, needs_recon } => (group, needs_recon),

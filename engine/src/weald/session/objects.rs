@@ -116,12 +116,12 @@ pub(super) fn blob(
 
 /// Charges the device's per-minute budget for retention requests, which aborts of multipart uploads share.
 fn charge_retention_budget(incoming: &mut Incoming<'_>) -> Result<(), Refusal> {
-    let wall_ms = incoming.env.now.wall_ms;
+    let wall = incoming.env.now.wall;
     if let Some(device) = incoming.device() {
-        if !device.chain.fits(wall_ms, 1, CHAIN_PER_MINUTE) {
+        if !device.chain.fits(wall, 1, CHAIN_PER_MINUTE) {
             return Err(Refusal::plain(Code::RateLimited, Cause::ObjectRequestRate).after(60));
         }
-        device.chain.add(wall_ms, 1);
+        device.chain.add(wall, 1);
     }
     Ok(())
 }
@@ -197,7 +197,7 @@ fn object_request(
 
     let realm = incoming.realm.as_deref_mut().ok_or(Refusal::STORE_UNAVAILABLE)?;
     if !is_abort {
-        client.budget(realm)?.request(env.now.wall_ms)?;
+        client.budget(realm)?.request(env.now.wall)?;
     }
     let task = Task::new(realm, blobs, env.origin(conn).into());
     Ok((realm_idx, Box::new(task.at(step))))

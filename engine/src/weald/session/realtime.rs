@@ -9,6 +9,7 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
 use crate::weald::realtime::{Realtime, live};
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_media::MediaFrame;
 use drover_wire::id::{CallId, GroupId};
 
@@ -65,11 +66,11 @@ pub(super) fn live(
 
 impl Session {
     /// Takes progress of the output as the answer to a ping, unless it comes too early to prove anything.
-    pub(in crate::weald) fn answer_by_progress(&mut self, now_ms: u64) {
-        if now_ms >= self.doubts_progress_until_ms {
-            self.answer_by_ms = None;
-        } else if self.answer_by_ms.is_some() {
-            self.answer_by_ms = Some(self.doubts_progress_until_ms + FURTHER_PROGRESS_MS);
+    pub(in crate::weald) fn answer_by_progress(&mut self, now: MonoTime) {
+        if now >= self.doubts_progress_until {
+            self.answer_by = None;
+        } else if self.answer_by.is_some() {
+            self.answer_by = Some(self.doubts_progress_until + FURTHER_PROGRESS_MS);
         }
     }
 }
@@ -87,7 +88,7 @@ impl Weald {
         served: Result<(), Unserved>,
         fx: &mut dyn Effects,
     ) -> Result<(), Unserved> {
-        let now_ms = self.env.now.mono_ms;
+        let now = self.env.now.mono;
         let is_full = matches!(&served, Err(Unserved::Refused(refusal)) if refusal.cause == Cause::CallFull);
         let has_waited = self
             .sessions
@@ -99,14 +100,14 @@ impl Weald {
 
         let participants = self.realtime.calls.participants(call_id).iter();
         let mut deadlines =
-            participants.filter_map(|participant| self.sessions.get(participant.id)?.answer_by_ms);
+            participants.filter_map(|participant| self.sessions.get(participant.id)?.answer_by);
         if is_full
-            && deadlines.any(|by_ms| by_ms <= now_ms + PLACE_PROBE_MS + FURTHER_PROGRESS_MS)
+            && deadlines.any(|by| by <= now + PLACE_PROBE_MS + FURTHER_PROGRESS_MS)
             && let Some(session) = self.sessions.get_mut(conn)
         {
             session.park(message);
             session.awaits_place = true;
-            self.sessions.arm(conn, now_ms + PLACE_RETRY_MS);
+            self.sessions.arm(conn, now + PLACE_RETRY_MS);
             return Err(Unserved::Parked);
         }
         served
@@ -114,24 +115,24 @@ impl Weald {
 
     /// Pings the other connections that the device of `conn` has in the call, and sets the time by which they must answer.
     fn probe_other_places(&mut self, conn: ConnId, call_id: CallId, is_full: bool, fx: &mut dyn Effects) {
-        let now_ms = self.env.now.mono_ms;
+        let now = self.env.now.mono;
         let device = self.sessions.get(conn).map(|session| session.device);
         for other in self.realtime.calls.participants(call_id) {
             let Some(session) = self.sessions.get_mut(other.id) else {
                 continue;
             };
             // The relay does not read a connection whose request it is serving, so it would miss the answer.
-            let is_being_served = session.paused && session.stalled_ms.is_none();
+            let is_being_served = session.paused && session.stalled_since.is_none();
             if other.id == conn || Some(session.device) != device || is_being_served {
                 continue;
             }
 
-            let counts_from_ms = if is_full { session.active_ms } else { now_ms };
-            let by_ms = (counts_from_ms + PLACE_PROBE_MS).max(now_ms + PLACE_PROBE_MS_MIN);
-            if session.answer_by_ms.is_none_or(|earlier| by_ms < earlier) {
-                session.answer_by_ms = Some(by_ms);
-                session.doubts_progress_until_ms = by_ms - PLACE_PROBE_MS_MIN;
-                self.sessions.arm(other.id, by_ms);
+            let counts_from = if is_full { session.active_at } else { now };
+            let by = (counts_from + PLACE_PROBE_MS).max(now + PLACE_PROBE_MS_MIN);
+            if session.answer_by.is_none_or(|earlier| by < earlier) {
+                session.answer_by = Some(by);
+                session.doubts_progress_until = by - PLACE_PROBE_MS_MIN;
+                self.sessions.arm(other.id, by);
                 fx.ping(other.id);
             }
         }

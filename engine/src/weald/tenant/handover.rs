@@ -12,6 +12,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::terms::State;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use std::collections::BTreeMap;
@@ -114,11 +115,11 @@ impl Tenants {
 
     /// Adds usage that this shard did not count itself to a loaded realm's meter. It comes from the node that served
     /// the realm before, or from uploads and downloads of objects, which do not pass through the realm's connections.
-    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals, mono_ms: u64) {
+    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals, mono: MonoTime) {
         if realm.terms.state != State::Deleting {
             let meter = self.meter(realm.index);
             meter.counted = meter.counted.combine(totals, u64::saturating_add);
-            meter.recent_refusals.add(totals.refusals, mono_ms);
+            meter.recent_refusals.add(totals.refusals, mono);
         }
     }
 }

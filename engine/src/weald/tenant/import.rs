@@ -14,6 +14,7 @@ use crate::weald::realm::retention::{
     Retention, chains_partition, control_key, destruction_name, manifest_key,
 };
 use crate::weald::realm::{records, retention};
+use drover_common::time::WallTime;
 use drover_storage::archive::Item;
 use drover_storage::control::{DirectoryKind, Write};
 use drover_storage::stream::{Kind, Stream};
@@ -122,7 +123,7 @@ impl Chain {
 
     /// Notes a control that conflicted with an accepted one.
     pub fn conflict(&mut self, control: &Control, at_ms: u64) {
-        self.state.freeze(control, at_ms);
+        self.state.freeze(control, WallTime::from_ms(at_ms));
     }
 
     /// Replaces the latest manifest. Returns whether there was one.

@@ -12,6 +12,7 @@ use crate::weald::metrics::Limit;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
 use crate::weald::realm::refusals::Refusals;
+use drover_common::time::MonoTime;
 use drover_storage::cluster::Owner;
 use drover_storage::control::{ControlBatch, Outcome};
 pub(super) use drover_storage::workspaces::TOTALS_KEY as TOTALS;
@@ -55,11 +56,11 @@ enum SaveOutcome {
 
 impl Tenants {
     /// Drains `refused`, the requests that were refused because a limit was reached, into their workspaces' totals.
-    pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>, mono_ms: u64) {
+    pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>, mono: MonoTime) {
         for (realm_idx, limit) in refused.drain(..) {
             let meter = self.meter(realm_idx);
             meter.counted.refusals.count(limit);
-            meter.recent_refusals.add(Refusals::only(limit, 1), mono_ms);
+            meter.recent_refusals.add(Refusals::only(limit, 1), mono);
         }
     }
 
@@ -125,7 +126,7 @@ impl Tenants {
         while self.saves.in_flight < SAVES_MAX
             && let Some(realm_idx) = self.saves.waiting.pop()
         {
-            self.meter(realm_idx).count_calls(cx.reads, cx.now.mono_ms);
+            self.meter(realm_idx).count_calls(cx.reads, cx.now.mono);
             if let Some(generation) = cx.serving(&self.accounts[realm_idx].id)
                 && self.meter(realm_idx).is_unsaved()
             {

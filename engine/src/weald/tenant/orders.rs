@@ -82,7 +82,7 @@ impl Tenants {
 
     fn tenant(&mut self, realm: &Realm, cx: &Context<'_, Self>) -> Result<Tenant, Refused> {
         let meter = self.meter(realm.index);
-        meter.count_calls(cx.reads, cx.now.mono_ms);
+        meter.count_calls(cx.reads, cx.now.mono);
         Ok(Tenant {
             totals: meter.totals(realm.generation).ok_or(Refused::Unavailable)?,
             ..Tenant::of(realm, cx.directory.group_count(&realm.id), realm.generation)

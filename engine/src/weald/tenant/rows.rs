@@ -13,6 +13,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::figures::{Cached, Version};
+use drover_common::time::MonoTime;
 use drover_storage::{Generation, RealmId};
 
 /// Why a workspace's contents and usage cannot be shown in the operator's list.
@@ -116,7 +117,13 @@ impl Row {
 impl Tenants {
     /// Fills `row` with what this shard knows without loading the workspace: its traffic rates, its usage, and its
     /// contents if they were cached when it was unloaded.
-    pub(crate) fn fill(&mut self, row: &mut Row, realm_idx: RealmIdx, generation: Generation, mono_ms: u64) {
+    pub(crate) fn fill(
+        &mut self,
+        row: &mut Row,
+        realm_idx: RealmIdx,
+        generation: Generation,
+        mono: MonoTime,
+    ) {
         if let Some(tenant) = self.unloaded(realm_idx, generation) {
             row.contents = Some(Contents {
                 state: tenant.state(),
@@ -131,11 +138,9 @@ impl Tenants {
         }
 
         let account = &mut self.accounts[realm_idx];
-        row.recent_refusals = account.meter.recent_refusals.counts(mono_ms);
+        row.recent_refusals = account.meter.recent_refusals.counts(mono);
         let counted = &account.meter.counted;
-        row.rates = account
-            .rates
-            .measure([counted.bytes_in, counted.bytes_out], mono_ms);
+        row.rates = account.rates.measure([counted.bytes_in, counted.bytes_out], mono);
         match account.meter.totals(generation) {
             Some(totals) => row.saved = Some(Sums::of(&totals)),
             None => row.counted = Sums::of(counted),

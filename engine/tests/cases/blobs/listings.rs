@@ -27,9 +27,9 @@ impl Media {
 
     /// Restarts every five hours, with one pass in between. Returns the hours in which that pass has listed.
     fn listings_in(&mut self, hours: u64) -> Vec<u64> {
-        let began_ms = self.w.now.wall_ms;
+        let began_at = self.w.now.wall;
         let lists = |hour: &u64| {
-            self.w.now.wall_ms = began_ms + hour * HOUR_MS;
+            self.w.now.wall = began_at + hour * HOUR_MS;
             self.restart();
             self.next_pass_lists()
         };
@@ -59,7 +59,7 @@ fn a_start_on_an_old_snapshot_lists_only_after_a_day() {
     m.listings_in(1);
 
     m.later(7 * DAY_MS);
-    let now = std::time::UNIX_EPOCH + std::time::Duration::from_millis(m.w.now.wall_ms);
+    let now = std::time::UNIX_EPOCH + std::time::Duration::from_millis(m.w.now.wall.as_ms());
     let first_seq = drover_storage::first_seq_of_copy(1, now);
     m.w.restart_with(|c| c.first_seq = first_seq);
     assert_eq!(m.listings_in(30), [25]);
@@ -68,9 +68,9 @@ fn a_start_on_an_old_snapshot_lists_only_after_a_day() {
 #[test]
 fn a_clock_that_was_far_ahead_holds_no_listing_back() {
     let mut m = Media::scheduled();
-    let true_ms = m.w.now.wall_ms;
+    let true_time = m.w.now.wall;
     m.later(400 * DAY_MS).listings_in(1);
 
-    m.w.now.wall_ms = true_ms;
+    m.w.now.wall = true_time;
     assert_eq!(m.listings_in(30), [25]);
 }

@@ -73,7 +73,7 @@ fn spread(w: &mut World, count: u64) -> Vec<RealmId> {
     for (n, realm) in realms.iter().enumerate() {
         w.assign(realm, n % 3);
     }
-    w.now.wall_ms += 2 * DAY_MS;
+    w.now.wall += 2 * DAY_MS;
     realms
 }
 
@@ -290,14 +290,14 @@ fn a_handoff_is_found_by_a_node_that_has_seen_nothing() {
             blob: name.into(),
             sealed_code: String::new(),
             fingerprint: name.into(),
-            expires_ms: w.now.wall_ms + DAY_MS,
+            expires_ms: w.now.wall.as_ms() + DAY_MS,
             recipient: [0; 32],
         };
         let mint = wanted.map_or(Mint::First, |_| Mint::Later);
         w.mint_with(&format!("ws:{name}"), mint, Some(handoff)).unwrap();
         assert_eq!(find(&w, wanted).as_deref(), Some(name));
     }
-    w.now.wall_ms += 2 * DAY_MS;
+    w.now.wall += 2 * DAY_MS;
     assert_eq!(
         w.begin_pass(Pass::Ordinary).try_recv().unwrap().handoffs_dropped,
         2
@@ -309,7 +309,7 @@ fn a_handoff_is_found_by_a_node_that_has_seen_nothing() {
 fn a_later_owner_applies_the_policy_to_an_object_without_a_record() {
     let mut m = Media::on(world());
     m.plant(1, 10);
-    let not_before_s = (m.w.now.wall_ms + 8 * DAY_MS) / 1000;
+    let not_before_s = (m.w.now.wall.as_ms() + 8 * DAY_MS) / 1000;
     m.expect(
         policy(&a_policy(group(1), 1, not_before_s, &[&m.ws.founder])),
         "Ack",

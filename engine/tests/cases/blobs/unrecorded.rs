@@ -16,7 +16,7 @@ enum Restored {
 impl Media {
     /// Restarts with the first sequence number that a restore at this moment would leave.
     fn restore(&mut self, restored: Restored) {
-        let first_seq = first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(self.w.now.wall_ms));
+        let first_seq = first_seq_of_copy(1, UNIX_EPOCH + Duration::from_millis(self.w.now.wall.as_ms()));
         match restored {
             Restored::Store => self.w.restart_with(|config| config.first_seq = first_seq),
             Restored::Workspace => {
@@ -37,7 +37,7 @@ impl Media {
 
     /// The earliest time, in seconds, that a sole authorizer may name, and a day more.
     fn in_eight_days_s(&self) -> u64 {
-        (self.w.now.wall_ms + 8 * DAY_MS) / 1000
+        (self.w.now.wall.as_ms() + 8 * DAY_MS) / 1000
     }
 
     /// Gives the group a policy that keeps media for 30 days.

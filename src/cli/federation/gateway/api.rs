@@ -4,6 +4,7 @@ use super::command::{self, Command, Refusal, Verdict, answer};
 use crate::base::logging::Safe;
 use axum::http::StatusCode;
 use drover_client::federation::{Edge, Entry, Error, Event, Outcome, Visibility};
+use drover_common::time::MonoTime;
 use drover_engine::core::budget::LogThrottle;
 use drover_wire::federation::json::{self, Value};
 use drover_wire::federation::{Code, Fault, Uuid, body};
@@ -212,7 +213,7 @@ impl Api {
                 .poll_warnings
                 .lock()
                 .await
-                .due(self.started.elapsed().as_millis() as u64)
+                .due(MonoTime::from_ms(self.started.elapsed().as_millis() as u64))
             {
                 tracing::warn!(
                     limit,
@@ -316,7 +317,7 @@ impl Api {
     async fn log_full_queue(&self, address: &str) {
         let (_agent, edge) = address.split_once('@').unwrap_or_default();
         let now_ms = self.started.elapsed().as_millis() as u64;
-        if let Some(suppressed) = self.queue_warnings.lock().await.due(now_ms) {
+        if let Some(suppressed) = self.queue_warnings.lock().await.due(MonoTime::from_ms(now_ms)) {
             tracing::warn!(edge = %Safe(edge.escape_debug()), suppressed,
                 "refused a send: the queue has no room for this edge; see DROVER_FEDERATION_QUEUE_MAX_BYTES");
         }

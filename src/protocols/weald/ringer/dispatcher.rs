@@ -5,6 +5,7 @@ use super::gateway::Outcome;
 use super::{Notice, Outlet, Ringer};
 use crate::base::limits;
 use crate::base::push_client::Error::NoResponse;
+use drover_common::time::MonoTime;
 use drover_engine::core::budget::LogThrottle;
 use drover_engine::weald::wake::Wake;
 use std::sync::Arc;
@@ -102,7 +103,14 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             drop(queue);
 
             let late_ms = now_ms.saturating_sub(queued.due_ms);
-            if late_ms >= LATE_MS && self.ringer.warnings().late.due(now_ms).is_some() {
+            if late_ms >= LATE_MS
+                && self
+                    .ringer
+                    .warnings()
+                    .late
+                    .due(MonoTime::from_ms(now_ms))
+                    .is_some()
+            {
                 tracing::warn!(
                     late_ms,
                     waiting,
@@ -128,7 +136,14 @@ impl<N: Fn(Notice)> Dispatcher<N> {
     /// Logs a warning if the full queue has dropped wakes, and has them counted as refusals of their workspaces.
     fn report_drops(&mut self) {
         let drops = self.outlet.queue().take_drops();
-        if !drops.is_empty() && self.ringer.warnings().dropped.due(self.ringer.now_ms()).is_some() {
+        if !drops.is_empty()
+            && self
+                .ringer
+                .warnings()
+                .dropped
+                .due(MonoTime::from_ms(self.ringer.now_ms()))
+                .is_some()
+        {
             let total: u64 = self.ringer.queues().map(|queue| queue.dropped()).sum();
             tracing::warn!(
                 total,
@@ -192,7 +207,13 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         self.ringer.paused_until_ms.fetch_max(now_ms + pause_ms, Relaxed);
 
         let total = count(&self.ringer.counts.pauses);
-        if self.ringer.warnings().paused.due(now_ms).is_some() {
+        if self
+            .ringer
+            .warnings()
+            .paused
+            .due(MonoTime::from_ms(now_ms))
+            .is_some()
+        {
             tracing::warn!(
                 pause_ms,
                 total,
@@ -205,7 +226,12 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         self.concurrency.failed();
         if let Outcome::Refused(status) = outcome {
             self.note_response();
-            if let Some(suppressed) = self.ringer.warnings().refused.due(self.ringer.now_ms()) {
+            if let Some(suppressed) = self
+                .ringer
+                .warnings()
+                .refused
+                .due(MonoTime::from_ms(self.ringer.now_ms()))
+            {
                 tracing::warn!(
                     status = status.as_u16(),
                     suppressed,

@@ -4,6 +4,7 @@ use super::{TOKEN, get, json, request, start, stop};
 use crate::protocols::weald::workspace;
 use crate::server::rows::{self, ROWS_MAX};
 use crate::server::serve::Server;
+use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap::{self, realm_key};
 use drover_engine::weald::tenant::rows::Row;
 use drover_storage::control::{DirectoryKey, DirectoryKind, Outcome};
@@ -21,7 +22,11 @@ fn name(number: usize) -> String {
 /// Stores copies of one workspace, since hashing an invite's code is slow. Each has a group, or the start would load it.
 fn store_copies(folder: &Path) {
     let store = Embedded::open(&folder.join("data/store")).unwrap();
-    let minted = bootstrap::mint(&workspace::realm("original").unwrap(), workspace::now_ms(), false);
+    let minted = bootstrap::mint(
+        &workspace::realm("original").unwrap(),
+        WallTime::from_ms(workspace::now_ms()),
+        false,
+    );
     let (original, (sender, outcomes)) = (minted.unwrap().into_batch(), std::sync::mpsc::channel());
     for number in 0..COUNT {
         let (realm, mut batch) = (workspace::realm(&name(number)).unwrap(), original.clone());

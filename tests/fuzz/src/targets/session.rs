@@ -607,7 +607,7 @@ impl<'a> Play<'a> {
                 .map_or(Hash([at; 32]), |(hash, _)| *hash)
         };
         let target = hash(how >> 4);
-        let now_s = self.world.now.wall_ms / 1000;
+        let now_s = self.world.now.wall.as_ms() / 1000;
         let Some(chain) = &mut self.chain else {
             let chain = w::Chain::new(group, founder);
             let first = w::control(&chain.control);
@@ -695,7 +695,7 @@ impl<'a> Play<'a> {
             _ => Wake::Register {
                 handle: [self.script.u8() & 3; 16],
                 categories: 1 + self.script.u8() % 7,
-                expires_at_ms: self.world.now.wall_ms.saturating_add(self.script.uint()),
+                expires_at_ms: self.world.now.wall.as_ms().saturating_add(self.script.uint()),
             },
         };
         w::frame(&Frame::Wake(wake))

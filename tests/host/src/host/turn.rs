@@ -33,7 +33,7 @@ impl Host {
 
         for at in self.out.retired..self.out.conns.len() {
             if std::mem::take(&mut self.out.conns[at].dirty) {
-                busy |= self.out.flush(at, self.now.mono_ms);
+                busy |= self.out.flush(at, self.now.mono);
             }
         }
         busy | self.settle()
@@ -96,8 +96,8 @@ impl Host {
     }
 
     fn is_due(&self, shard: usize) -> bool {
-        let wake_ms = self.shards[shard].next_wake_ms();
-        wake_ms.is_some_and(|at_ms| at_ms <= self.now.mono_ms)
+        let wake_at = self.shards[shard].next_wake();
+        wake_at.is_some_and(|at| at <= self.now.mono)
     }
 
     pub(super) fn letter(&mut self, shard: usize, letter: ShardEvent) {
@@ -171,7 +171,7 @@ impl Host {
     ) -> R {
         let mut view = View {
             me: shard,
-            mono_ms: self.now.mono_ms,
+            mono: self.now.mono,
             out: &mut self.out,
         };
         call(&mut self.shards[shard], self.now, &mut view)

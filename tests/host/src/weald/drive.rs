@@ -514,7 +514,7 @@ impl World {
     /// Like `try_mint`, optionally storing the invite as a sealed handoff.
     pub fn mint_with(&mut self, name: &str, mint: Mint, handoff: Option<Handoff>) -> Option<Minted> {
         let realm = RealmId(name.into());
-        let mut minted = crate::invites::mint(&realm, self.now.wall_ms, mint == Mint::First);
+        let mut minted = crate::invites::mint(&realm, self.now.wall, mint == Mint::First);
         if let Some(handoff) = handoff {
             minted = minted.with_handoff(handoff);
         }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use drover_backends::scylla::simulated::{self, Columns, Environment, Request, Response};
 use drover_backends::scylla::{Node, NodeOptions, NodeState, Options, Scylla};
 use drover_engine::core::{Answer, CallError, Caller, Destination, Migration, Ticket};
+use drover_engine::{MonoTime, WallTime};
 use drover_engine::{Now, Opening, Protocol};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, SLOTS, SlotSet, Survey, Tenure, View};
@@ -94,11 +95,11 @@ impl Boundary {
 
 impl Environment for Boundary {
     fn boot_ms(&self) -> u64 {
-        self.surroundings().now.mono_ms
+        self.surroundings().now.mono.as_ms()
     }
 
     fn wall_us(&self) -> i64 {
-        self.surroundings().now.wall_ms as i64 * 1_000
+        self.surroundings().now.wall.as_ms() as i64 * 1_000
     }
 
     fn random(&self) -> u64 {
@@ -303,8 +304,8 @@ impl Io {
         let boundary = Arc::new(Boundary {
             surroundings: Mutex::new(Surroundings {
                 now: Now {
-                    mono_ms: 0,
-                    wall_ms: 0,
+                    mono: MonoTime::ZERO,
+                    wall: WallTime::ZERO,
                 },
                 reachable: Vec::new(),
                 rng: Rng::new(self.plan.seed.seed, &format!("process {process}")),
@@ -410,8 +411,10 @@ impl Io {
     pub(super) fn now(&self, process: usize) -> Now {
         let process = &self.processes[process];
         Now {
-            mono_ms: self.now_ms.saturating_sub(process.origin_ms),
-            wall_ms: (EPOCH_MS + self.now_ms).saturating_add_signed(self.wall_offsets_ms[process.machine]),
+            mono: MonoTime::from_ms(self.now_ms.saturating_sub(process.origin_ms)),
+            wall: WallTime::from_ms(
+                (EPOCH_MS + self.now_ms).saturating_add_signed(self.wall_offsets_ms[process.machine]),
+            ),
         }
     }
 

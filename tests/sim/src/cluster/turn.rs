@@ -50,7 +50,7 @@ impl World {
             }
         }
 
-        io.processes[process].run_tasks(now.mono_ms);
+        io.processes[process].run_tasks(now.mono.as_ms());
         while let Some(output) = self.io.processes[process].next_output() {
             self.carry_out(process, output);
         }
@@ -182,11 +182,7 @@ impl Turn<'_> {
             self.read(line);
         }
 
-        if self
-            .shard
-            .next_wake_ms()
-            .is_some_and(|at_ms| at_ms <= self.now.mono_ms)
-        {
+        if self.shard.next_wake().is_some_and(|at| at <= self.now.mono) {
             self.shard.handle(self.now, Event::Tick, &mut self.fx);
         }
         if self.shard.is_answering() {
@@ -209,8 +205,8 @@ impl Turn<'_> {
         let (process, _) = at;
         if self.shard.is_answering() {
             io.wake_soon(process);
-        } else if let Some(at_ms) = self.shard.next_wake_ms() {
-            io.wake(process, at_ms.saturating_sub(self.now.mono_ms).min(TICK_MS));
+        } else if let Some(at) = self.shard.next_wake() {
+            io.wake(process, at.ms_since(self.now.mono).min(TICK_MS));
         }
     }
 
@@ -223,7 +219,7 @@ impl Turn<'_> {
 
     fn check_lease(&mut self) {
         let state = self.fx.io.shard(self.fx.at);
-        let is_lapsed = self.now.mono_ms >= state.lease_until_ms;
+        let is_lapsed = self.now.mono.as_ms() >= state.lease_until_ms;
         if mem::replace(&mut state.is_lapsed, is_lapsed) != is_lapsed {
             self.fx.io.coverage.add("lapses", is_lapsed.into());
             self.place();

@@ -49,7 +49,7 @@ impl Bucket {
     }
 
     pub(super) fn run_jobs(&mut self, host: &mut Host) {
-        let now_s = host.now().wall_ms / 1000;
+        let now_s = host.now().wall.as_ms() / 1000;
         self.urls.retain(|url| now_s < url.expires_s);
         while let Some((job, completion)) = self.jobs.as_ref().and_then(|jobs| jobs.try_recv().ok()) {
             let (shard, mail) = completion.mail(self.run(job));

@@ -288,7 +288,7 @@ impl Founder {
 
         self.counter += 1;
         let epoch = self.counter;
-        let wall_ms = host.now().wall_ms;
+        let wall_ms = host.now().wall.as_ms();
         let workspace_number = 0;
         let redeemable = codes::token(workspace_number, host.rng.below(codes::TOKENS));
         match host.rng.below(20) {
@@ -447,7 +447,7 @@ impl Founder {
     /// Returns a frame that creates an invite. Hashing an invite code is slow, so the invite gets a real code only with
     /// `has_code`. That is set for the invites that the founder will redeem.
     fn create_invite(&self, token: Token, has_code: bool, host: &mut Host) -> Bytes {
-        let wall_ms = host.now().wall_ms;
+        let wall_ms = host.now().wall.as_ms();
         let code_hash = has_code.then(|| codes::hash(&token)).flatten();
         let record = Record {
             token,

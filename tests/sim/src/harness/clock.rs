@@ -3,6 +3,7 @@
 
 use crate::rng::Rng;
 use drover_engine::Now;
+use drover_engine::{MonoTime, WallTime};
 
 /// The wall-clock time at which every simulation run begins, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -34,8 +35,8 @@ impl Clock {
     fn running(&self) -> Now {
         let ms = self.now_us / 1_000;
         Now {
-            mono_ms: ms + self.mono_offset_ms,
-            wall_ms: (EPOCH_MS + ms).saturating_add_signed(self.wall_offset_ms),
+            mono: MonoTime::from_ms(ms + self.mono_offset_ms),
+            wall: WallTime::from_ms((EPOCH_MS + ms).saturating_add_signed(self.wall_offset_ms)),
         }
     }
 
@@ -49,8 +50,8 @@ impl Clock {
             }
         };
 
-        self.mono_min_ms = self.mono_min_ms.max(now.mono_ms);
-        now.mono_ms = self.mono_min_ms;
+        self.mono_min_ms = self.mono_min_ms.max(now.mono.as_ms());
+        now.mono = MonoTime::from_ms(self.mono_min_ms);
         now
     }
 

@@ -31,7 +31,7 @@ impl ShardEffects<'_> {
         let Self { host, scenario, .. } = self;
         scenario.flushes(line, host);
         let latency_us = host.latency_us();
-        let mono_ms = host.now().mono_ms;
+        let mono_ms = host.now().mono.as_ms();
         host.net.flush(line, latency_us, &mut host.agenda, |progress| {
             scenario.progress(line, mono_ms, progress)
         });

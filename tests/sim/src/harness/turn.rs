@@ -20,11 +20,8 @@ impl World {
 
         self.read_sockets(shard);
 
-        let now_ms = self.host.now().mono_ms;
-        if self.shards[shard]
-            .next_wake_ms()
-            .is_some_and(|at_ms| at_ms <= now_ms)
-        {
+        let now = self.host.now().mono;
+        if self.shards[shard].next_wake().is_some_and(|at| at <= now) {
             self.handle(shard, Event::Tick);
         }
         // A long computation, such as the answer to a RECON, takes one step in each turn.
@@ -48,9 +45,10 @@ impl World {
         if had_follow_ups || self.shards[shard].is_answering() {
             self.host.wake(shard);
         }
-        if let Some(at_ms) = self.shards[shard].next_wake_ms() {
+        if let Some(at) = self.shards[shard].next_wake() {
             // The extra microsecond makes time advance even if the timer is due already.
-            self.host.wake_at(shard, self.host.clock.when_mono(at_ms) + 1);
+            self.host
+                .wake_at(shard, self.host.clock.when_mono(at.as_ms()) + 1);
         }
     }
 

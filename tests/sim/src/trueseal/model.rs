@@ -115,7 +115,7 @@ impl Model {
     }
 
     pub(super) fn observe_clock(&mut self, host: &mut Host) {
-        self.highest_wall_ms = self.highest_wall_ms.max(host.now().wall_ms);
+        self.highest_wall_ms = self.highest_wall_ms.max(host.now().wall.as_ms());
     }
 
     /// Creates a push to a random device, and records it. Returns its number, its recipient and its envelope.
@@ -283,7 +283,7 @@ impl Model {
     /// Checks a Deliver that the relay queues: its blob must be on disk and not expired.
     pub(super) fn leaves(&self, envelope: &[u8], host: &mut Host) {
         let push = push_of(envelope);
-        if self.pushes[push].expires_ms <= host.now().wall_ms {
+        if self.pushes[push].expires_ms <= host.now().wall.as_ms() {
             host.fail("an expired blob is not delivered", format!("push {push}"));
         }
         self.check_on_disk(push, host);
@@ -329,7 +329,7 @@ impl Model {
             self.check_on_disk(push, host);
         }
 
-        let wall_ms = host.now().wall_ms;
+        let wall_ms = host.now().wall.as_ms();
         host.store.on_disk(|disk| {
             disk.stream(self.stream(device)).try_for_each(|(seq, record)| {
                 let push = &self.pushes[push_of(&record.bytes)];

@@ -1,6 +1,7 @@
 //! The fixed names, invite tokens and invite codes of simulated workspaces. Hashing a code is slow by design (about 20
 //! ms), so hashes and newly created workspaces are cached for the process and shared by all runs.
 
+use drover_engine::WallTime;
 use drover_engine::core::effects::SlowCheck;
 use drover_engine::weald::bootstrap::{Minted, RANDOM_BYTES, mint_from};
 use drover_engine::weald::code::CodeCheck;
@@ -75,7 +76,7 @@ pub fn minted(workspace: usize) -> Option<Minted> {
             mint_from(
                 &random,
                 &realm(workspace),
-                crate::harness::EPOCH_MS,
+                WallTime::from_ms(crate::harness::EPOCH_MS),
                 workspace == 0,
             )
             .ok()

@@ -252,7 +252,7 @@ impl Environment<'_> {
             self.count_sessions();
             self.model
                 .calls
-                .begins(line, now.mono_ms, now.wall_ms, message, counts);
+                .begins(line, now.mono.as_ms(), now.wall.as_ms(), message, counts);
         }
         is_call
     }

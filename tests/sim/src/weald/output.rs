@@ -9,6 +9,7 @@ use super::sabotage::MediaRoute;
 use super::tag;
 use crate::harness::{Line, messages};
 use bytes::Bytes;
+use drover_engine::MonoTime;
 use drover_engine::core::Mail;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
@@ -92,7 +93,7 @@ impl Environment<'_> {
                 tag::MEDIA => {
                     // Only a saboteur queues MEDIA here instead of in the media lane, and then `bytes` is this one
                     // message. It is added to the model of the media lane, whose checks must detect the fault.
-                    let mono_ms = self.host.now().mono_ms;
+                    let mono_ms = self.host.now().mono.as_ms();
                     self.model.calls.reaches(line, message);
                     let shed_by_real_lane = None;
                     self.model.calls.queues(line, mono_ms, &bytes, shed_by_real_lane);
@@ -115,7 +116,7 @@ impl Environment<'_> {
             let (mono_ms, lane_ms) = self.lane_clock();
             let shed = self.host.net.conns[line]
                 .outbox
-                .push_media(lane_ms, message.clone())
+                .push_media(MonoTime::from_ms(lane_ms), message.clone())
                 .total();
             self.model.calls.queues(line, mono_ms, message, Some(shed));
             self.host.net.mark_dirty(line);
@@ -128,7 +129,10 @@ impl Environment<'_> {
         let conn = &self.host.net.conns[line];
         if conn.outbox.carries_media() && !conn.is_gone() {
             let (mono_ms, lane_ms) = self.lane_clock();
-            let shed = self.host.net.conns[line].outbox.expire_media(lane_ms).total();
+            let shed = self.host.net.conns[line]
+                .outbox
+                .expire_media(MonoTime::from_ms(lane_ms))
+                .total();
             self.model.calls.expires(line, mono_ms, shed);
         }
     }
@@ -136,7 +140,7 @@ impl Environment<'_> {
     /// Returns the relay's monotonic time, and the time to give to the outbox's media lane. The two differ only if a
     /// saboteur changes the second.
     fn lane_clock(&mut self) -> (u64, u64) {
-        let mono_ms = self.host.now().mono_ms;
+        let mono_ms = self.host.now().mono.as_ms();
         let saboteur = self.state.saboteur.as_mut();
         let lane_ms = saboteur.map_or(mono_ms, |saboteur| saboteur.lane_time(mono_ms));
         (mono_ms, lane_ms)

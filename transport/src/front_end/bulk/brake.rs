@@ -8,6 +8,7 @@ use super::window::Window;
 use crate::clock;
 use crate::driver::tcp_state;
 use crate::limits::source;
+use drover_common::time::MonoTime;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
@@ -20,8 +21,8 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(4);
 const LOOK_EVERY_MAX: Duration = Duration::from_millis(500);
 
-/// Tells whether frames of a call flow to or from a source, at a monotonic time in milliseconds.
-pub(super) type HasMediaAt = Box<dyn Fn(&str, u64) -> bool + Send + Sync>;
+/// Tells whether frames of a call flow to or from a source, at a given time.
+pub(super) type HasMediaAt = Box<dyn Fn(&str, MonoTime) -> bool + Send + Sync>;
 
 /// What holds one transfer back. The default never does.
 #[derive(Default)]
@@ -63,7 +64,7 @@ impl Brake {
         };
         watch.next_question = now + ASK_EVERY;
 
-        let has_media = (watch.has_media_at)(&watch.source, clock::mono_ms(now));
+        let has_media = (watch.has_media_at)(&watch.source, clock::mono(now));
         if has_media && self.window.is_none() {
             self.window = tcp_state::of(socket.as_raw_fd())
                 .map(|state| Window::new(Duration::from_millis(state.rtt_ms), state.segment_bytes, now));

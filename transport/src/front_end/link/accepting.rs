@@ -9,6 +9,7 @@ use super::state::{Command, Notice, State, Writer, count};
 use crate::front_end::forwarder::{Backlog, ClientEvent, Clients, Forwarder, Forwarding, PeerEvent};
 use crate::front_end::framing::{Failure, messages};
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
@@ -118,9 +119,9 @@ struct Forwarded {
     /// output.
     owner_awaits_written: bool,
     /// Until this time, pongs are not reported to the owning node. This limits the rate of such reports.
-    pongs_quiet_until_ms: u64,
+    pongs_quiet_until: MonoTime,
     /// Until this time, [`ClientEvent::Progress`] is not reported to the owning node, to limit the rate of reports.
-    progress_quiet_until_ms: u64,
+    progress_quiet_until: MonoTime,
     streams: HashMap<StreamNumber, Stream>,
     /// Whether the connection is listed in [`Accepting::dirty`].
     is_dirty: bool,
@@ -193,7 +194,7 @@ impl Forwarded {
                 }
                 Record::SendPing => {
                     // The owner waits for the answer, so the rate limit on reports must not suppress the next pong.
-                    self.pongs_quiet_until_ms = 0;
+                    self.pongs_quiet_until = MonoTime::ZERO;
                     clients.ping(conn);
                 }
                 Record::Authenticated => clients.authenticated(conn),
@@ -377,8 +378,8 @@ impl Forwarder for Accepting {
             output_bytes: 0,
             output_limit: WINDOW_BYTES,
             owner_awaits_written: false,
-            pongs_quiet_until_ms: 0,
-            progress_quiet_until_ms: 0,
+            pongs_quiet_until: MonoTime::ZERO,
+            progress_quiet_until: MonoTime::ZERO,
             streams: HashMap::new(),
             is_dirty: false,
         };
@@ -389,7 +390,7 @@ impl Forwarder for Accepting {
         self.clients.get(conn).is_some()
     }
 
-    fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
+    fn event(&mut self, now: MonoTime, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
         // This count only estimates the load, from which `Batch` decides how long to hold the commands.
         self.messages += 1;
         let lane_limit = self.lane_limit;
@@ -406,7 +407,7 @@ impl Forwarder for Accepting {
                 let payload = message.payload();
                 client.input_bytes += pipe.put(Record::Message { payload }) as u64;
                 // The client's next datagrams may depend on this message, so they follow it on the ordered stream.
-                pipe.use_stream_until(now_ms + AFTER_MESSAGE_MS);
+                pipe.use_stream_until(now + AFTER_MESSAGE_MS);
             }
             ClientEvent::Ping(payload) => {
                 client.input_bytes += pipe.put(Record::Ping { payload: &payload }) as u64;
@@ -419,19 +420,19 @@ impl Forwarder for Accepting {
                     Record::Datagram { payload },
                     payload.len(),
                     is_video,
-                    now_ms,
+                    now,
                     commands,
                 );
             }
             // `Activity` is a pong, and `Progress` any other sign of life. The reports of each are rate-limited.
-            ClientEvent::Activity if now_ms < client.pongs_quiet_until_ms => {}
+            ClientEvent::Activity if now < client.pongs_quiet_until => {}
             ClientEvent::Activity => {
-                client.pongs_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                client.pongs_quiet_until = now + ACTIVITY_PAUSE_MS;
                 pipe.put(Record::Activity);
             }
-            ClientEvent::Progress if now_ms < client.progress_quiet_until_ms => {}
+            ClientEvent::Progress if now < client.progress_quiet_until => {}
             ClientEvent::Progress => {
-                client.progress_quiet_until_ms = now_ms + ACTIVITY_PAUSE_MS;
+                client.progress_quiet_until = now + ACTIVITY_PAUSE_MS;
                 // Progress has no record of its own. The marker says that the `Activity` after it is not a pong.
                 pipe.put(NO_PONG);
                 pipe.put(Record::Activity);

@@ -138,7 +138,7 @@ impl Network {
     /// Carries out commands until it is told to stop, and then lets the last records leave.
     async fn run(self: Arc<Self>, mut commands: UnboundedReceiver<Vec<Command>>) {
         'running: while let Some(batch) = commands.recv().await {
-            let now_ms = crate::clock::mono_ms(std::time::Instant::now());
+            let now = crate::clock::mono(std::time::Instant::now());
             for command in batch {
                 match command {
                     Command::Forward {
@@ -157,7 +157,7 @@ impl Network {
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
                             self.state.counters.bytes_out.add(datagram.len());
-                            route.datagrams.send(datagram.into(), now_ms);
+                            route.datagrams.send(datagram.into(), now);
                         }
                     }
                     // A shard's request to another node, which keeps its order among that shard's requests.

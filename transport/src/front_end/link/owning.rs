@@ -18,6 +18,7 @@ use crate::front_end::multiplexer::{
 };
 use crate::limits::connections::Permit;
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
@@ -195,14 +196,14 @@ impl Owning {
         channel: ChannelId,
         record: Record<'_>,
         message: &[u8],
-        now_ms: u64,
+        now: MonoTime,
     ) -> Option<bool> {
         let is_video = self.lane_limit.video_in(payload(message)).is_some();
         let mut commands = mem::take(&mut self.commands);
         let is_sent = self.with(channel, |guest| {
             guest
                 .pipe
-                .put_unreliable(record, message.len(), is_video, now_ms, &mut commands)
+                .put_unreliable(record, message.len(), is_video, now, &mut commands)
         });
         self.commands = commands;
         is_sent.map(|is_sent| !is_sent)
@@ -338,7 +339,7 @@ impl Channels for Owning {
         channel: ChannelId,
         outbox: &mut Outbox,
         _: &mut Framer,
-        _: u64,
+        _: MonoTime,
         _: bool,
     ) -> Option<Flushed> {
         self.with(channel, |guest| {
@@ -436,20 +437,20 @@ impl Streams for Owning {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool {
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> bool {
         let guest = self.guests.get(&u64::from(channel));
         if !guest.is_some_and(|guest| guest.client.features.is_datagram(payload(message))) {
             return false;
         }
 
         let frames = Frames(message);
-        self.put_unreliable(channel, Record::SendDatagram { frames }, message, now_ms);
+        self.put_unreliable(channel, Record::SendDatagram { frames }, message, now);
         true
     }
 
-    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> Option<TakenMedia> {
         let frames = Frames(message);
-        let is_dropped = self.put_unreliable(channel, Record::Media { frames }, message, now_ms)?;
+        let is_dropped = self.put_unreliable(channel, Record::Media { frames }, message, now)?;
         Some(TakenMedia::Sent {
             shed: Drops::of(Reason::NodeLink, is_dropped.into()),
         })

@@ -9,6 +9,7 @@ use super::state::{Command, Writer, lock};
 use crate::clock;
 use crate::front_end::quic::quinn_internals::fence::{Fence, fenced};
 use bytes::{Bytes, BytesMut};
+use drover_common::time::MonoTime;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -66,8 +67,8 @@ impl Datagrams {
 
     /// Sends a datagram. If it no longer fits the path, it is lost and `bytes_max` is updated, so that later records of
     /// that size are sent on their connection's QUIC stream instead.
-    pub(super) fn send(&self, datagram: Bytes, now_ms: u64) {
-        if !self.is_empty(now_ms) && now_ms > self.empty_at_ms.load(Relaxed) + BEHIND_MS {
+    pub(super) fn send(&self, datagram: Bytes, now: MonoTime) {
+        if !self.is_empty(now) && now > MonoTime::from_ms(self.empty_at_ms.load(Relaxed)) + BEHIND_MS {
             self.is_behind.store(true, Relaxed);
         }
         if self.connection.send_datagram(datagram).is_err() {
@@ -76,10 +77,10 @@ impl Datagrams {
     }
 
     /// Whether quinn has sent every datagram in its buffer. If so, this also notes the time and clears `is_behind`.
-    fn is_empty(&self, now_ms: u64) -> bool {
+    fn is_empty(&self, now: MonoTime) -> bool {
         let is_empty = self.connection.datagram_send_buffer_space() == self.buffer_bytes;
         if is_empty {
-            self.empty_at_ms.store(now_ms, Relaxed);
+            self.empty_at_ms.store(now.as_ms(), Relaxed);
             self.is_behind.store(false, Relaxed);
         }
         is_empty
@@ -87,8 +88,8 @@ impl Datagrams {
 
     /// Whether new datagrams may be sent. After a backlog has set `is_behind`, quinn's buffer must drain first. Only
     /// then does this check lock the QUIC connection.
-    fn has_room(&self, now_ms: u64) -> bool {
-        !self.is_behind.load(Relaxed) || self.is_empty(now_ms)
+    fn has_room(&self, now: MonoTime) -> bool {
+        !self.is_behind.load(Relaxed) || self.is_empty(now)
     }
 }
 
@@ -159,13 +160,13 @@ pub(super) struct Pipe {
     out: Vec<u8>,
     /// Until this time, droppable records such as media are sent on the ordered stream instead of as datagrams, so that
     /// they do not overtake an earlier record on that stream.
-    stream_until_ms: u64,
+    stream_until: MonoTime,
     /// Until this time, writes to the stream are tracked, which shows whether the link is falling behind. Tracking
     /// starts when a record that may be dropped, such as media, is sent on the stream. 0 while nothing is tracked.
-    track_until_ms: u64,
-    /// For each tracked write, oldest first: when it was made, in milliseconds, and a fence whose reference count
+    track_until: MonoTime,
+    /// For each tracked write, oldest first: when it was made, and a fence whose reference count
     /// falls to 1 once the other node has acknowledged it.
-    tracked: VecDeque<(u64, Fence)>,
+    tracked: VecDeque<(MonoTime, Fence)>,
 }
 
 impl Pipe {
@@ -186,8 +187,8 @@ impl Pipe {
             inbox: Arc::new(inbox),
             writer,
             out: Vec::new(),
-            stream_until_ms: 0,
-            track_until_ms: 0,
+            stream_until: MonoTime::ZERO,
+            track_until: MonoTime::ZERO,
             tracked: VecDeque::new(),
         };
         (pipe, receiver)
@@ -211,10 +212,10 @@ impl Pipe {
         record.put(&mut self.out)
     }
 
-    /// Until `at_ms`, records that would normally be datagrams are sent on the ordered stream instead. They then cannot
+    /// Until `at`, records that would normally be datagrams are sent on the ordered stream instead. They then cannot
     /// overtake what was just queued on that stream.
-    pub(super) fn use_stream_until(&mut self, at_ms: u64) {
-        self.stream_until_ms = self.stream_until_ms.max(at_ms);
+    pub(super) fn use_stream_until(&mut self, at: MonoTime) {
+        self.stream_until = self.stream_until.max(at);
     }
 
     /// Sends a record that may be lost, such as media: as a datagram if possible, and otherwise on the stream.
@@ -226,7 +227,7 @@ impl Pipe {
         record: Record<'_>,
         body_bytes: usize,
         is_video: bool,
-        now_ms: u64,
+        now: MonoTime,
         commands: &mut Vec<Command>,
     ) -> bool {
         let bytes = INDEX_BYTES + HEAD_BYTES + body_bytes;
@@ -234,12 +235,12 @@ impl Pipe {
         let fits_datagram = route.is_some_and(|route| bytes <= route.datagrams.bytes_max.load(Relaxed));
         if !fits_datagram && !is_video {
             // Smaller records follow this one on the stream for a while, because as datagrams they could overtake it.
-            self.use_stream_until(now_ms + STREAM_FOR_MS);
+            self.use_stream_until(now + STREAM_FOR_MS);
         }
 
-        if now_ms >= self.stream_until_ms && !is_video {
+        if now >= self.stream_until && !is_video {
             let route = self.inbox.route.get();
-            if route.is_some_and(|route| !route.datagrams.has_room(now_ms)) {
+            if route.is_some_and(|route| !route.datagrams.has_room(now)) {
                 return false;
             }
             let mut datagram = Vec::with_capacity(bytes);
@@ -255,9 +256,9 @@ impl Pipe {
 
         // While droppable records use the stream, watch its acknowledgements, from which `is_behind` detects
         // congestion.
-        self.track_until_ms = now_ms + STREAM_FOR_MS;
+        self.track_until = now + STREAM_FOR_MS;
         let backlog_bytes = self.inbox.unsent.load(Relaxed) + self.out.len();
-        let has_room = backlog_bytes < BACKLOG_BYTES_MAX && !self.is_behind(now_ms);
+        let has_room = backlog_bytes < BACKLOG_BYTES_MAX && !self.is_behind(now);
         if has_room {
             self.put(record);
         }
@@ -266,7 +267,7 @@ impl Pipe {
 
     /// Whether the oldest tracked write is still unacknowledged [`BEHIND_MS`] after its acknowledgement was expected,
     /// which is one round trip and [`ACK_DELAY_MS`] after the write.
-    fn is_behind(&mut self, now_ms: u64) -> bool {
+    fn is_behind(&mut self, now: MonoTime) -> bool {
         // Forget the acknowledged writes.
         while let Some((_, fence)) = self.tracked.front()
             && Arc::strong_count(fence) == 1
@@ -274,32 +275,33 @@ impl Pipe {
             self.tracked.pop_front();
         }
 
-        let Some((oldest_ms, _)) = self.tracked.front() else {
+        let Some((oldest_at, _)) = self.tracked.front() else {
             return false;
         };
-        let Some(late_ms) = now_ms.checked_sub(oldest_ms + ACK_DELAY_MS + BEHIND_MS) else {
+        let due_at = *oldest_at + ACK_DELAY_MS + BEHIND_MS;
+        if now < due_at {
             return false;
-        };
+        }
 
         let route = self.inbox.route.get();
         let rtt = route.map(|route| route.datagrams.connection.rtt());
-        u128::from(late_ms) > rtt.unwrap_or_default().as_millis()
+        u128::from(now - due_at) > rtt.unwrap_or_default().as_millis()
     }
 
-    /// Takes the queued records for one write. Until `track_until_ms`, at most one write per [`TRACK_PAUSE_MS`] is
+    /// Takes the queued records for one write. Until `track_until`, at most one write per [`TRACK_PAUSE_MS`] is
     /// tracked, so that `is_behind` can see how late its acknowledgement is.
-    fn take_out(&mut self, now_ms: u64) -> Bytes {
+    fn take_out(&mut self, now: MonoTime) -> Bytes {
         let records = mem::take(&mut self.out);
-        if now_ms >= self.track_until_ms {
-            self.track_until_ms = 0;
+        if now >= self.track_until {
+            self.track_until = MonoTime::ZERO;
             self.tracked = VecDeque::new();
         } else if self
             .tracked
             .back()
-            .is_none_or(|(at_ms, _)| now_ms >= at_ms + TRACK_PAUSE_MS)
+            .is_none_or(|(at, _)| now >= *at + TRACK_PAUSE_MS)
         {
             let fence = Fence::default();
-            self.tracked.push_back((now_ms, fence.clone()));
+            self.tracked.push_back((now, fence.clone()));
             return fenced(records, vec![fence]);
         }
         records.into()
@@ -309,9 +311,9 @@ impl Pipe {
     pub(super) fn transmit(&mut self, commands: &mut Vec<Command>) {
         if !self.out.is_empty() {
             self.inbox.unsent.fetch_add(self.out.len(), Relaxed);
-            let records = match self.track_until_ms {
-                0 => mem::take(&mut self.out).into(),
-                _ => self.take_out(clock::mono_ms(Instant::now())),
+            let records = match self.track_until {
+                MonoTime::ZERO => mem::take(&mut self.out).into(),
+                _ => self.take_out(clock::mono(Instant::now())),
             };
             commands.push(Command::Write {
                 thread: self.inbox.thread,

@@ -287,8 +287,8 @@ impl QuicConnection {
 
         if let Some(gate) = &mut self.output.gate {
             gate.elastic.note_losses(seen.lost_bytes);
-            let resume_ms = gate.elastic.resume_ms();
-            self.due.writable |= resume_ms.is_some_and(|at_ms| at_ms <= clock::mono_ms(now));
+            let resume_at = gate.elastic.resume_at();
+            self.due.writable |= resume_at.is_some_and(|at| at <= clock::mono(now));
         }
     }
 
@@ -312,7 +312,7 @@ impl QuicConnection {
     /// Tells [`Repeats`] of new packets, if the connection receives a call whose packets may be repeated.
     fn offer_for_repeating(&mut self, transmit: &Transmit, buffer: &[u8], now: Instant) {
         if let Some(gate) = &self.output.gate
-            && let Some(call) = gate.call(clock::mono_ms(now))
+            && let Some(call) = gate.call(clock::mono(now))
             && self.config.tuning.repeats(call)
             && self.is_address_proven
         {
@@ -330,7 +330,7 @@ impl QuicConnection {
             repeats.suspend(now);
         }
         if let Some(gate) = &mut self.output.gate {
-            gate.elastic.suspend(clock::mono_ms(now));
+            gate.elastic.suspend(clock::mono(now));
         }
     }
 

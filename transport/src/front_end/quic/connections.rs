@@ -18,6 +18,7 @@ use super::stats::Count;
 use super::udp::{LARGE_BYTES, Packet};
 use crate::clock;
 use crate::front_end::multiplexer::ChannelId;
+use drover_common::time::MonoTime;
 use hashbrown::HashMap;
 use quinn_proto::{ConnectionEvent, ConnectionHandle, EndpointEvent};
 use std::collections::VecDeque;
@@ -156,7 +157,7 @@ pub(crate) struct Connections {
     /// For each shard, the messages that are posted to it at the end of the turn.
     messages: Vec<Vec<ShardMessage>>,
     /// The time of this turn.
-    pub(super) now_ms: u64,
+    pub(super) now: MonoTime,
     /// Whether the shard has little time to spare in this turn.
     pub(super) is_shard_saturated: bool,
     receive_buffer: Vec<u8>,
@@ -215,7 +216,7 @@ impl Connections {
             .filter(|entry| !entry.connection.broken)?;
         if may_wait && entry.is_in_call && !entry.dirty {
             self.timers
-                .bring_forward(id, &mut entry.timer, self.now_ms + ANSWER_MS);
+                .bring_forward(id, &mut entry.timer, self.now + ANSWER_MS);
         } else if !mem::replace(&mut entry.dirty, true) {
             self.dirty.push_back(id);
         }
@@ -478,7 +479,7 @@ impl Connections {
             let tls = self.ports[port]
                 .profile
                 .certificates
-                .for_new_connection(clock::mono_ms(now));
+                .for_new_connection(clock::mono(now));
             if let Some((handle, connection)) = self.with_port(port, |port| port.accept(now, tls)) {
                 let id = self.id(port, handle);
                 self.ports[port].add_route(handle, id);

@@ -31,6 +31,7 @@ use crate::limits::unsent::UnsentLimit;
 use allowances::Allowances;
 use bytes::Bytes;
 use datagrams::Datagrams;
+use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbox;
 use drover_media::{Drops, Lane, Reason, Unconfirmed};
 use elastic::Elastic;
@@ -87,10 +88,10 @@ pub(super) struct Gate {
 
 impl Gate {
     /// A gate for a connection that gets a model of its path in a call if `models_path` is set.
-    pub(super) fn new(quic: &mut Connection, models_path: bool, now_ms: u64) -> Box<Self> {
+    pub(super) fn new(quic: &mut Connection, models_path: bool, now: MonoTime) -> Box<Self> {
         let stats = quic.stats();
         Box::new(Self {
-            limit: UnsentLimit::new(now_ms),
+            limit: UnsentLimit::new(now),
             datagrams: Datagrams::new(quic.datagrams().send_buffer_space()),
             shed_datagrams: Drops::NONE,
             allowances: Allowances::unlimited(),
@@ -143,8 +144,8 @@ impl Gate {
     /// The end of an outage looks like a slow path, and so does a queue that another flow has filled: little is sent,
     /// packets are lost, and the round trip is long. The cap on the congestion window then holds the rate down, and so
     /// confirms itself. A video would stay frozen on a path that can carry it.
-    pub(super) fn carry_video(&mut self, quic: &Connection, now_ms: u64) {
-        self.video.offer(quic, now_ms);
+    pub(super) fn carry_video(&mut self, quic: &Connection, now: MonoTime) {
+        self.video.offer(quic, now);
         self.slow_path.lift_cap();
     }
 
@@ -154,11 +155,11 @@ impl Gate {
     }
 
     /// The call that the connection receives at this time, if any.
-    pub(super) fn call(&self, now_ms: u64) -> Option<Call> {
-        if self.video.is_running(now_ms) {
+    pub(super) fn call(&self, now: MonoTime) -> Option<Call> {
+        if self.video.is_running(now) {
             Some(Call::Video)
         } else {
-            self.limit.unconfirmed.is_in_call(now_ms).then_some(Call::Voice)
+            self.limit.unconfirmed.is_in_call(now).then_some(Call::Voice)
         }
     }
 
@@ -196,9 +197,9 @@ impl Gate {
     }
 
     /// When output that a pause or the model holds back must leave, even if no further frame or packet comes.
-    pub(super) fn due_ms(&self) -> Option<u64> {
-        let pause_due_ms = self.limit.unconfirmed.pause_due_ms();
-        pause_due_ms.into_iter().chain(self.elastic.resume_ms()).min()
+    pub(super) fn due_at(&self) -> Option<MonoTime> {
+        let pause_due_at = self.limit.unconfirmed.pause_due_at();
+        pause_due_at.into_iter().chain(self.elastic.resume_at()).min()
     }
 
     /// The bytes that streams of this class may pass to quinn-proto now.
@@ -223,13 +224,13 @@ impl Gate {
     }
 
     /// Notes that a MEDIA frame is to be sent, which prolongs the call. Unconfirmed bytes are limited only during a call.
-    pub(super) fn note_media(&mut self, now_ms: u64) {
-        self.limit.unconfirmed.note_media(now_ms);
+    pub(super) fn note_media(&mut self, now: MonoTime) {
+        self.limit.unconfirmed.note_media(now);
     }
 
     /// [Notes](UnsentLimit::note_shed) MEDIA frames that a queue has dropped.
-    pub(super) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
-        self.limit.note_shed(shed, now_ms);
+    pub(super) fn note_shed(&mut self, shed: &mut Drops, now: MonoTime) {
+        self.limit.note_shed(shed, now);
     }
 
     /// Notes that the shard puts off the connection's packets. An earlier wait keeps the blame, since it would go on anyway.
@@ -238,27 +239,27 @@ impl Gate {
     }
 
     /// Queues a datagram. Returns those that were dropped since the last call, because they were too many or too old.
-    pub(super) fn push(&mut self, datagram: Bytes, now_ms: u64) -> Drops {
-        self.expire_datagrams(now_ms);
-        let displaced = self.datagrams.push(datagram, now_ms);
-        self.note_shed_datagrams(Drops::of(Reason::QueueFull, displaced), now_ms);
+    pub(super) fn push(&mut self, datagram: Bytes, now: MonoTime) -> Drops {
+        self.expire_datagrams(now);
+        let displaced = self.datagrams.push(datagram, now);
+        self.note_shed_datagrams(Drops::of(Reason::QueueFull, displaced), now);
         mem::take(&mut self.shed_datagrams)
     }
 
     /// Drops the datagrams that would be too old when they reach the network.
-    fn expire_datagrams(&mut self, now_ms: u64) {
-        let expired = self.datagrams.expire(self.limit.departure_ms(now_ms));
-        self.note_shed_datagrams(Drops::of(Reason::TooOld, expired), now_ms);
+    fn expire_datagrams(&mut self, now: MonoTime) {
+        let expired = self.datagrams.expire(self.limit.departs_at(now));
+        self.note_shed_datagrams(Drops::of(Reason::TooOld, expired), now);
     }
 
-    fn note_shed_datagrams(&mut self, mut shed: Drops, now_ms: u64) {
-        self.limit.note_shed(&mut shed, now_ms);
+    fn note_shed_datagrams(&mut self, mut shed: Drops, now: MonoTime) {
+        self.limit.note_shed(&mut shed, now);
         self.shed_datagrams += shed;
     }
 
     /// Passes about one packet's worth of waiting datagrams to quinn-proto. Returns whether any left the queue.
-    fn hand_over(&mut self, quic: &mut Connection, now_ms: u64) -> bool {
-        self.expire_datagrams(now_ms);
+    fn hand_over(&mut self, quic: &mut Connection, now: MonoTime) -> bool {
+        self.expire_datagrams(now);
         let portion_bytes = self.limit.portion_bytes();
         let unconfirmed = &mut self.limit.unconfirmed;
         if self.allowances.unconfirmed_of(Class::Media, unconfirmed) == 0 {
@@ -283,18 +284,18 @@ impl Gate {
         quic: &mut Connection,
         outbox: &mut Outbox,
         queue: Option<&mut Lane>,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Drops {
-        let mut shed = self.limit.before_write(outbox, now_ms);
+        let mut shed = self.limit.before_write(outbox, now);
         if let Some(queue) = queue
             && (!queue.is_empty() || queue.has_video())
         {
-            self.note_media(now_ms);
-            shed += self.limit.expire(queue, now_ms);
+            self.note_media(now);
+            shed += self.limit.expire(queue, now);
         }
 
-        self.ask_for_confirmation(quic, now_ms);
-        self.elastic.refresh(quic, now_ms);
+        self.ask_for_confirmation(quic, now);
+        self.elastic.refresh(quic, now);
         shed
     }
 
@@ -307,15 +308,15 @@ impl Gate {
         bytes: usize,
         did_groups_wait: bool,
         do_stored_wait: bool,
-        now_ms: u64,
+        now: MonoTime,
     ) {
         self.video
             .set_queued(outbox.has_video() || queue.is_some_and(Lane::has_video));
         self.elastic.set_waiting(self.video.is_queued(), do_stored_wait);
         if did_groups_wait || self.limit.had_durable() {
-            self.limit.wrote_durable(bytes, now_ms);
+            self.limit.wrote_durable(bytes, now);
         }
-        self.limit.after_write(outbox, now_ms);
+        self.limit.after_write(outbox, now);
     }
 
     /// Holds back new output until the peer acknowledges a packet, as after a probe timeout.
@@ -339,18 +340,18 @@ impl Gate {
         if unconfirmed.awaits_answer()
             && let Some(packet) = seen.acknowledged
         {
-            unconfirmed.answer_until(clock::mono_ms(packet.sent), clock::mono_ms(packet.at));
+            unconfirmed.answer_until(clock::mono(packet.sent), clock::mono(packet.at));
         }
     }
 
     /// Queues a PING if one is due, whose acknowledgement will confirm that the output before it has arrived. Called
     /// before any output is passed to quinn-proto.
-    fn ask_for_confirmation(&mut self, quic: &mut Connection, now_ms: u64) {
+    fn ask_for_confirmation(&mut self, quic: &mut Connection, now: MonoTime) {
         let unconfirmed = &mut self.limit.unconfirmed;
-        unconfirmed.advance(now_ms);
-        if unconfirmed.wants_ping(now_ms) {
+        unconfirmed.advance(now);
+        if unconfirmed.wants_ping(now) {
             quic.ping();
-            unconfirmed.pinged(0, now_ms);
+            unconfirmed.pinged(0, now);
         }
         self.allowances.note_holding(unconfirmed.is_holding());
     }
@@ -364,10 +365,10 @@ impl Gate {
         segments: usize,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
-        let now_ms = clock::mono_ms(now);
-        self.video.advance(quic, now_ms);
+        let mono = clock::mono(now);
+        self.video.advance(quic, mono);
         self.elastic.before_packets(now);
-        self.ask_for_confirmation(quic, now_ms);
+        self.ask_for_confirmation(quic, mono);
 
         // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
         // would prevent for ever. So datagrams pause for streams that wait for one, but voice does not pause for video.
@@ -377,11 +378,11 @@ impl Gate {
             Class::Media
         };
         if !self.silence.is_silent() && !self.allowances.awaits_renewal_from(first_class) {
-            self.hand_over(quic, now_ms);
+            self.hand_over(quic, mono);
         }
 
         loop {
-            let window_max = self.slow_path.window_max(quic, self.limit.bytes_per_s(), now_ms);
+            let window_max = self.slow_path.window_max(quic, self.limit.bytes_per_s(), mono);
             // quinn-proto owns the congestion controller, so these two wrappers reach it through a thread-local.
             let (transmit, seen) =
                 observe(|| with_window_max(window_max, || quic.poll_transmit(now, segments, buffer)));
@@ -390,11 +391,11 @@ impl Gate {
             self.is_blocked = transmit.is_none() && seen.has_asked_window;
             let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
             // `limit` measures the path's rate and how long output is blocked, so it is told even if nothing was sent.
-            self.limit.sent(bytes, self.is_shut(), now_ms);
+            self.limit.sent(bytes, self.is_shut(), mono);
             self.limit.waits_for = self.wait(window_max < u64::MAX);
 
             if transmit.is_some() {
-                self.note_packets(quic, bytes, seen.has_asked_window, now, now_ms);
+                self.note_packets(quic, bytes, seen.has_asked_window, now, mono);
                 return transmit;
             }
             if self.is_shut() || self.allowances.awaits_packet() {
@@ -405,11 +406,11 @@ impl Gate {
             self.allowances.renew(self.limit.portion_bytes());
             if self
                 .elastic
-                .renew(quic, self.limit.unconfirmed.is_in_call(now_ms), now_ms)
+                .renew(quic, self.limit.unconfirmed.is_in_call(mono), mono)
             {
                 self.allowances.note_renewed();
             }
-            if !self.hand_over(quic, now_ms) {
+            if !self.hand_over(quic, mono) {
                 return None;
             }
         }
@@ -423,7 +424,7 @@ impl Gate {
         bytes: usize,
         has_asked_window: bool,
         now: Instant,
-        now_ms: u64,
+        mono: MonoTime,
     ) {
         let stats = quic.stats();
         self.silence.note_packets(&stats, has_asked_window);
@@ -434,9 +435,9 @@ impl Gate {
 
         let has_overflowed = self
             .slow_path
-            .note_losses(quic, lost, self.limit.bytes_per_s(), now_ms);
+            .note_losses(quic, lost, self.limit.bytes_per_s(), mono);
         if has_overflowed && self.caps_slow_path && !self.video.is_carried() {
-            self.slow_path.cap(now_ms);
+            self.slow_path.cap(mono);
             self.limit.shrink();
         }
 

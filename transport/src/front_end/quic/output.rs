@@ -18,6 +18,7 @@ use crate::front_end::copies::{Form, SharedCopies};
 use crate::front_end::framing::{Framed, payload};
 use crate::front_end::multiplexer::TakenMedia;
 use bytes::{Buf as _, Bytes};
+use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Outbox, Room};
 use drover_engine::core::streams::StreamNumber;
 use drover_media::{Drops, Lane, LaneLimit};
@@ -175,11 +176,11 @@ impl Output {
 
     /// Notes that media travels on a stream from now on, and limits the stream data that quinn-proto buffers to about
     /// what it can send at once. Media that is buffered there could not be dropped when it grows too old.
-    pub(super) fn carry_media(&mut self, quic: &mut Connection, now_ms: u64) {
+    pub(super) fn carry_media(&mut self, quic: &mut Connection, now: MonoTime) {
         let downloads = self.download_class();
         let gate = self
             .gate
-            .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
+            .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
         gate.limit_streams(downloads);
         if self.may_cap_window {
             gate.cap_slow_path();
@@ -203,7 +204,7 @@ impl Output {
         quic: &mut Connection,
         message: &Bytes,
         copies: &mut SharedCopies,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Option<Drops> {
         let frame = payload(message);
         if !self.features.is_datagram(frame) {
@@ -229,14 +230,14 @@ impl Output {
         let downloads = self.download_class();
         let gate = self
             .gate
-            .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
+            .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
         // The other datagrams are LIVE frames, which are no sign of a call.
         let is_media = (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame);
         if is_media {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
-            gate.note_media(now_ms);
+            gate.note_media(now);
 
             // One frame that is too large for a datagram opens the media stream, which brings the cap for slow paths. Behind
             // a queue that another flow fills, that cap holds the rate down, and so confirms itself. It stays only if no
@@ -245,7 +246,7 @@ impl Output {
                 gate.uncap_slow_path();
             }
         }
-        Some(gate.push(datagram, now_ms))
+        Some(gate.push(datagram, now))
     }
 
     /// Queues a MEDIA frame as a datagram or for the media stream. `None` if it has to go through the control stream's
@@ -255,31 +256,31 @@ impl Output {
         quic: &mut Connection,
         message: &Bytes,
         copies: &mut SharedCopies,
-        now_ms: u64,
+        now: MonoTime,
     ) -> Option<TakenMedia> {
         // Video needs a stream. A group of pictures has hundreds of pieces, and one that is lost spoils the rest.
         if self.lane_limit.video_in(payload(message)).is_some() {
             let gate = self
                 .gate
-                .get_or_insert_with(|| Gate::new(quic, self.models_path, now_ms));
-            gate.carry_video(quic, now_ms);
-        } else if let Some(shed) = self.datagram(quic, message, copies, now_ms) {
+                .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
+            gate.carry_video(quic, now);
+        } else if let Some(shed) = self.datagram(quic, message, copies, now) {
             return Some(TakenMedia::Sent { shed });
         }
 
-        let Some(queue) = self.media_queue(quic, now_ms) else {
-            self.carry_media(quic, now_ms);
+        let Some(queue) = self.media_queue(quic, now) else {
+            self.carry_media(quic, now);
             return None;
         };
-        let mut shed = queue.push(now_ms, copies.verbatim(message));
-        self.note_shed(&mut shed, now_ms);
+        let mut shed = queue.push(now, copies.verbatim(message));
+        self.note_shed(&mut shed, now);
         Some(TakenMedia::Queued { shed })
     }
 
     /// [Notes](Gate::note_shed) the MEDIA frames that were dropped when another was queued for a stream.
-    pub(super) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
+    pub(super) fn note_shed(&mut self, shed: &mut Drops, now: MonoTime) {
         if let Some(gate) = &mut self.gate {
-            gate.note_shed(shed, now_ms);
+            gate.note_shed(shed, now);
         }
     }
 
@@ -291,13 +292,13 @@ impl Output {
     }
 
     /// The queue of the media stream. `None` if media uses the control stream.
-    fn media_queue(&mut self, quic: &mut Connection, now_ms: u64) -> Option<&mut Lane> {
+    fn media_queue(&mut self, quic: &mut Connection, now: MonoTime) -> Option<&mut Lane> {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
             let queue = Lane::new(self.lane_limit);
             self.media = Some(Box::new(MediaStream { sender, queue }));
-            self.carry_media(quic, now_ms);
+            self.carry_media(quic, now);
         }
         self.media.as_mut().map(|media| &mut media.queue)
     }
@@ -309,13 +310,13 @@ impl Output {
         outbox: &mut Outbox,
         framed: &mut Framed,
         copies: &mut SharedCopies,
-        now_ms: u64,
+        now: MonoTime,
         is_memory_short: bool,
     ) -> (usize, Drops) {
         let mut shed = Drops::NONE;
         if let Some(gate) = &mut self.gate {
             let queue = self.media.as_mut().map(|media| &mut media.queue);
-            shed = gate.before_write(quic, outbox, queue, now_ms);
+            shed = gate.before_write(quic, outbox, queue, now);
         }
 
         let did_groups_wait = !self.active.is_empty();
@@ -330,7 +331,7 @@ impl Output {
             let queue = self.media.as_ref().map(|media| &media.queue);
             let do_stored_wait =
                 outbox.has_durable() || !self.control.unsent.is_empty() || !self.active.is_empty();
-            gate.after_write(outbox, queue, bytes, did_groups_wait, do_stored_wait, now_ms);
+            gate.after_write(outbox, queue, bytes, did_groups_wait, do_stored_wait, now);
         }
         (bytes, shed)
     }

@@ -176,7 +176,7 @@ impl QlogFilter {
         transport: &mut TransportConfig,
     ) -> Trace {
         let label = label.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        let began_ms = crate::clock::now(began).wall_ms;
+        let began_ms = crate::clock::now(began).wall.as_ms();
         let name = format!("{PREFIX}{began_ms}-{label}-{serial}");
         let trace = Trace(Arc::new(Mutex::new(Events {
             qlog: self.qlog.clone(),

@@ -19,6 +19,7 @@ use crate::limits::connections::Permit;
 use crate::limits::source;
 use crate::limits::timeouts::LINGER_MS;
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
@@ -148,7 +149,7 @@ impl Quic {
     /// Does the next step of this turn's input work. For each port in order, the steps receive and route packets, and
     /// then start the waiting handshakes. After the last port, one more step runs the timers. Returns `false` if no
     /// step was left.
-    fn read(&mut self, now_ms: u64) -> bool {
+    fn read(&mut self, now: MonoTime) -> bool {
         let connections = &mut self.connections;
         let Some(reading) = &mut self.reading else {
             return false;
@@ -157,7 +158,7 @@ impl Quic {
             // All ports are read, so the packets to forward to other shards can be counted. They add to the load from
             // which the shard derives its batching delay.
             self.work += FORWARDED_WEIGHT * connections.forwarding() as u64;
-            connections.expire(now_ms);
+            connections.expire(now);
             self.reading = None;
             return true;
         }
@@ -271,9 +272,9 @@ impl Quic {
                 (CloseCode::Draining, context.why_draining)
             }
             Err(refusal) => {
-                let cause = context.metrics.refused(refusal, &service.limit, context.now_ms);
+                let cause = context.metrics.refused(refusal, &service.limit, context.now);
                 // Start a search for dead connections. It takes time, so this client is refused all the same.
-                context.shards.make_room(&service.limit, context.now_ms);
+                context.shards.make_room(&service.limit, context.now);
                 (CloseCode::AtCapacity, cause)
             }
             Ok(permit) => {
@@ -281,7 +282,7 @@ impl Quic {
                 let admitted = service.clone().admitted(
                     connection.peer,
                     permit.without_socket(),
-                    clock::mono_ms(connection.began),
+                    clock::mono(connection.began),
                 );
                 return Some(Event::Admitted(id.into(), admitted));
             }
@@ -304,13 +305,13 @@ impl Multiplexer for Quic {
     }
 
     fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
-        self.connections.now_ms = context.now_ms;
+        self.connections.now = context.now;
         loop {
             if let Some(event) = self.connection_event(context) {
                 return Some(event);
             } else if let Some(message) = self.messages.next() {
                 self.connections.posted(message);
-            } else if !self.read(context.now_ms) {
+            } else if !self.read(context.now) {
                 return None;
             }
         }
@@ -341,8 +342,8 @@ impl Multiplexer for Quic {
         self.connections.has_pending_work() || !self.listings.is_empty()
     }
 
-    fn next_ms(&self) -> Option<u64> {
-        self.connections.next_ms()
+    fn next_due(&self) -> Option<MonoTime> {
+        self.connections.next_due()
     }
 
     fn is_closing(&self) -> bool {
@@ -432,7 +433,7 @@ impl Channels for Quic {
         channel: ChannelId,
         outbox: &mut Outbox,
         framer: &mut Framer,
-        now_ms: u64,
+        now: MonoTime,
         is_memory_short: bool,
     ) -> Option<Flushed> {
         let Framer::Other(framed) = framer else {
@@ -444,7 +445,7 @@ impl Channels for Quic {
                 outbox,
                 framed,
                 &mut self.copies,
-                now_ms,
+                now,
                 is_memory_short,
             );
             (!connection.quic.is_closed()).then(|| Flushed {
@@ -534,11 +535,11 @@ impl Streams for Quic {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool {
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> bool {
         self.connections.prefetch(channel.into());
         let shed = self.connections.with(channel.into(), |connection| {
             let QuicConnection { output, quic, .. } = connection;
-            output.datagram(quic, message, &mut self.copies, now_ms)
+            output.datagram(quic, message, &mut self.copies, now)
         });
         let Some(shed) = shed.flatten() else {
             return false;
@@ -551,11 +552,11 @@ impl Streams for Quic {
         true
     }
 
-    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now: MonoTime) -> Option<TakenMedia> {
         self.connections.prefetch(channel.into());
         let taken = self.connections.with(channel.into(), |connection| {
             let QuicConnection { output, quic, .. } = connection;
-            output.media(quic, message, &mut self.copies, now_ms)
+            output.media(quic, message, &mut self.copies, now)
         })??;
 
         if let TakenMedia::Sent { shed } = &taken {
@@ -564,7 +565,7 @@ impl Streams for Quic {
         Some(taken)
     }
 
-    fn media_shed(&mut self, channel: ChannelId, shed: &mut Drops, now_ms: u64) {
-        self.with(channel, |connection| connection.output.note_shed(shed, now_ms));
+    fn media_shed(&mut self, channel: ChannelId, shed: &mut Drops, now: MonoTime) {
+        self.with(channel, |connection| connection.output.note_shed(shed, now));
     }
 }

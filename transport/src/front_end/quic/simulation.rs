@@ -21,6 +21,7 @@ use super::connection::{Input, QuicConnection};
 use super::{Application, QuicListener, Tuning, port};
 use crate::config::TlsSource;
 use bytes::BytesMut;
+use drover_common::time::MonoTime;
 use drover_engine::ConnId;
 use quinn_proto::crypto::rustls::QuicClientConfig;
 use quinn_proto::{
@@ -32,7 +33,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-const START_MS: u64 = 60_000;
+const START: MonoTime = MonoTime::from_ms(60_000);
 const STEP: Duration = Duration::from_millis(5);
 /// The two ends, as positions in `Pair::endpoints` and as the receivers of `Pair::packets`.
 const CLIENT: usize = 0;
@@ -142,7 +143,7 @@ impl Pair {
         config.transport_config(Arc::new(transport));
 
         // The relay rounds times to milliseconds, so every run begins at the same point of its clock.
-        let now = crate::clock::instant(START_MS);
+        let now = crate::clock::instant(START);
         let buffer = &mut Vec::new();
         let mut endpoints = [None, Some(Arc::new(server))]
             .map(|server| Endpoint::new(Arc::default(), server, discovers_mtu, Some([0; 32])));

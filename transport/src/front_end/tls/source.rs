@@ -10,6 +10,7 @@ use super::identity::{DAY_S, Identity, Leaf, read};
 use super::resolver::{ACME_ALPN, ChallengeAnswer, Hosts, Resolver};
 use crate::config::{TlsError, TlsSource};
 use arc_swap::ArcSwap;
+use drover_common::time::MonoTime;
 use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::ProducesTickets;
@@ -58,7 +59,7 @@ struct State {
     stamps: FileStamps,
     /// The monotonic time at which a new connection last caused a check for changed files. It limits those checks to
     /// one per millisecond.
-    stamped_ms: u64,
+    stamped_at: MonoTime,
     /// The development certificate is not reissued before this Unix time.
     next_issue_s: u64,
     /// The hashes of the certificate and key files at the last attempt to load them, so that unchanged files are not
@@ -284,16 +285,16 @@ impl Certificates {
     }
 
     /// The configuration for a new connection, with a renewed certificate if there is one.
-    pub(crate) fn for_new_connection(&self, mono_ms: u64) -> Arc<ServerConfig> {
-        self.check_if_changed(mono_ms);
+    pub(crate) fn for_new_connection(&self, mono: MonoTime) -> Arc<ServerConfig> {
+        self.check_if_changed(mono);
         self.current()
     }
 
     /// Reissues a development certificate that is due, and reloads the files if they were touched. The first client
     /// after a renewal thus gets the new certificate. Costs two `stat` calls, at most once a millisecond.
-    fn check_if_changed(&self, mono_ms: u64) {
+    fn check_if_changed(&self, mono: MonoTime) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut state.stamped_ms, mono_ms) != mono_ms {
+        if std::mem::replace(&mut state.stamped_at, mono) != mono {
             self.renew_dev(&mut state, now_s());
             if state.stamps != self.files.stamps() {
                 self.reload(&mut state);
@@ -512,7 +513,7 @@ mod tests {
         all.dedup();
         assert_eq!((all.len(), certificates.public_key()), (4, key));
         // The clock is set back.
-        certificates.check_if_changed(1);
+        certificates.check_if_changed(MonoTime::from_ms(1));
         assert_accepted(&certificates, dir.path(), &all[0], now_s());
     }
 

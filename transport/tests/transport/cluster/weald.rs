@@ -2,6 +2,7 @@
 
 use crate::cluster::nodes::{Client, LEASE, Node, SECRET, TIMEOUT, form};
 use drover_client::{Endpoint, Founding, Identity};
+use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap;
 use drover_storage::memory::Memory;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
@@ -50,7 +51,12 @@ impl Client {
 #[test]
 fn a_workspace_is_founded_and_used_through_nodes_that_do_not_own_it() {
     let (store, realm) = (Memory::default(), RealmId("ws:localhost".into()));
-    let minted = bootstrap::mint(&realm, UNIX_EPOCH.elapsed().unwrap().as_millis() as u64, true).unwrap();
+    let minted = bootstrap::mint(
+        &realm,
+        WallTime::from_ms(UNIX_EPOCH.elapsed().unwrap().as_millis() as u64),
+        true,
+    )
+    .unwrap();
     let banner = minted.banner.clone();
     wait(|done| {
         store.commit(

@@ -44,7 +44,7 @@ impl Occasion {
 impl Log {
     /// The id files, unless the relay has none or is not writing any now.
     pub(super) fn writable_files<'a>(&self, env: &'a Env) -> Option<&'a IdFiles> {
-        if env.draining || env.now.mono_ms < self.filing_paused_until_ms {
+        if env.draining || env.now.mono < self.filing_paused_until {
             return None;
         }
         env.directory.id_files.get()
@@ -53,8 +53,8 @@ impl Log {
     /// Keeps all ids in memory for a while.
     pub(super) fn pause_filing(&mut self, reason: &std::io::ErrorKind, env: &Env) {
         env.directory.index_counts.failed_writes.fetch_add(1, Relaxed);
-        if env.now.mono_ms >= self.filing_paused_until_ms {
-            self.filing_paused_until_ms = env.now.mono_ms + PAUSE_MS;
+        if env.now.mono >= self.filing_paused_until {
+            self.filing_paused_until = env.now.mono + PAUSE_MS;
             tracing::warn!(%reason, "the folder ids in DROVER_DATA_DIR takes no files, so SENDs to long groups may be slow");
         }
     }
@@ -123,7 +123,7 @@ impl Log {
         if let Loaded::Warm(index) = group.stream(kind) {
             index.end_filing(result);
         }
-        group.evict_unused_pages(env.now.mono_ms);
+        group.evict_unused_pages(env.now.mono);
         let after = group.stream(kind).index().map_or(0, Index::bytes);
         self.index_memory.resized(before, after, env);
     }

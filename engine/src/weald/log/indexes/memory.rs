@@ -11,6 +11,7 @@ use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::log::Log;
 use crate::weald::realm::group::{Group, Loaded, Need};
 use crate::weald::realm::tables::GroupTable;
+use drover_common::time::MonoTime;
 use drover_storage::stream::Kind;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,8 +168,8 @@ impl Group {
     }
 
     /// Evicts the filters of a group that nobody has used lately, to leave their room to busy groups.
-    fn evict_unused_filters(&mut self, now_ms: u64) {
-        if now_ms < self.used_ms + CACHED_MS {
+    fn evict_unused_filters(&mut self, now: MonoTime) {
+        if now < self.used_at + CACHED_MS {
             return;
         }
         for kind in KINDS {
@@ -179,8 +180,8 @@ impl Group {
     }
 
     /// Evicts the index pages that nobody has needed lately. New envelopes are accepted without them.
-    pub(super) fn evict_unused_pages(&mut self, now_ms: u64) {
-        if self.cached_until_ms > now_ms || !self.reads.is_empty() {
+    pub(super) fn evict_unused_pages(&mut self, now: MonoTime) {
+        if self.cached_until > now || !self.reads.is_empty() {
             return;
         }
         for loaded in [&mut self.envelopes, &mut self.handshakes] {
@@ -195,8 +196,8 @@ impl GroupTable {
     /// Puts `by_age`, which is sorted by last use, into the order of eviction. Groups that nobody has used lately are
     /// evicted first. The rest are ordered by how much index memory their workspace has, the most first, so that one
     /// workspace's scans do not evict the indexes of another.
-    fn sort_by_share(&self, by_age: &mut [(u64, GroupIdx)], now_ms: u64) {
-        let unused = by_age.partition_point(|(used_ms, _)| used_ms + CACHED_MS <= now_ms);
+    fn sort_by_share(&self, by_age: &mut [(MonoTime, GroupIdx)], now: MonoTime) {
+        let unused = by_age.partition_point(|(used_at, _)| *used_at + CACHED_MS <= now);
         let in_use = &mut by_age[unused..];
 
         let mut held: BTreeMap<RealmIdx, usize> = BTreeMap::new();
@@ -265,9 +266,9 @@ impl Log {
             .collect();
         for &group_idx in &step {
             let group = &mut self.groups[group_idx];
-            group.evict_unused_pages(env.now.mono_ms);
-            group.evict_unused_filters(env.now.mono_ms);
-            self.groups.evict_unused_handshakes(group_idx, env.now.mono_ms);
+            group.evict_unused_pages(env.now.mono);
+            group.evict_unused_filters(env.now.mono);
+            self.groups.evict_unused_handshakes(group_idx, env.now.mono);
             for kind in KINDS {
                 self.file_if_due(group_idx, kind, Occasion::Sweep, env, fx);
             }
@@ -299,20 +300,20 @@ impl Log {
     /// An index that a request uses may lose its pages, but is not evicted whole. The same holds for the most recently
     /// used index, for `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
     fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env, fx: &mut dyn Effects) {
-        let now_ms = env.now.mono_ms;
+        let now = env.now.mono;
         let target = self.index_memory.target_bytes(env);
         let mut total: usize = self.groups.iter().map(|(_, group)| group.index_bytes()).sum();
 
-        let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
+        let mut by_age: Vec<(MonoTime, GroupIdx)> = Vec::new();
         if total > target {
             let groups = self.groups.iter();
-            by_age.extend(groups.map(|(group_idx, group)| (group.used_ms, group_idx)));
+            by_age.extend(groups.map(|(group_idx, group)| (group.used_at, group_idx)));
             by_age.sort_unstable();
         }
-        let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
+        let last_used_at = by_age.last().map_or(MonoTime::ZERO, |(used_at, _)| *used_at);
         // The order by age remains among unused groups, and among the groups of one workspace.
         let mut eviction_order = by_age;
-        self.groups.sort_by_share(&mut eviction_order, now_ms);
+        self.groups.sort_by_share(&mut eviction_order, now);
 
         // The groups whose index a RECON answer is being computed from.
         let answering = self
@@ -327,9 +328,9 @@ impl Log {
         // The part of `total` that is freed when the writes to the id files end.
         let mut leaving = 0;
         for eviction in Eviction::IN_ORDER {
-            for &(used_ms, group_idx) in &eviction_order {
-                let is_protected_as_last_used = used_ms >= last_used_ms && now_ms < used_ms + PINNED_MS;
-                let is_unused = used_ms + CACHED_MS <= now_ms;
+            for &(used_at, group_idx) in &eviction_order {
+                let is_protected_as_last_used = used_at >= last_used_at && now < used_at + PINNED_MS;
+                let is_unused = used_at + CACHED_MS <= now;
 
                 for kind in KINDS {
                     let staying = total.saturating_sub(leaving);

@@ -140,7 +140,7 @@ impl Log {
 
         env.metrics.commits_failed.add(1);
         // Throttled: every batch fails while the disk is full.
-        if let Some(suppressed) = self.failures.due(env.now.mono_ms) {
+        if let Some(suppressed) = self.failures.due(env.now.mono) {
             tracing::warn!(%error, suppressed, "a commit failed");
         }
 

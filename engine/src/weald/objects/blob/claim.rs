@@ -14,6 +14,7 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Key, Object};
 use crate::weald::realm::object_store::UnmovedUploads;
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::blob::Output;
 use drover_storage::control::Write;
 use drover_wire::id::{GroupId, Hash};
@@ -72,7 +73,7 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
             UnmovedUploads::Report,
             move |cx, output| match output {
                 Output::Lengths(lengths) => {
-                    let claims = claim_records(reserved, lengths, cx.wall_ms)?;
+                    let claims = claim_records(reserved, lengths, cx.wall)?;
                     // This ends the task. The objects stay locked until `then` returns.
                     cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
@@ -83,7 +84,7 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
                     // the client sends its manifest.
                     let mut renewals = Vec::with_capacity(reserved.len());
                     for (key, mut object) in reserved {
-                        object.last_put_ms = cx.wall_ms;
+                        object.last_put_ms = cx.wall.as_ms();
                         renewals.push(object.record(key));
                     }
                     cx.commit(renewals, move |cx| {
@@ -102,14 +103,14 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
 fn claim_records(
     reserved: Vec<(Key, Object)>,
     lengths: Vec<Option<u64>>,
-    wall_ms: u64,
+    wall: WallTime,
 ) -> Result<Vec<Write>, Refusal> {
     let mut claims = Vec::new();
     for ((key, mut object), length) in reserved.into_iter().zip(lengths) {
         if length.is_some_and(|length| length > object.bytes) {
             return Err(Refusal::plain(Code::HashMismatch, Cause::ObjectSizeChanged));
         }
-        object.claimed_ms = Some(wall_ms);
+        object.claimed_ms = Some(wall.as_ms());
         object.was_stored = Some(length == Some(object.bytes));
         claims.push(object.record(key));
     }

@@ -20,6 +20,7 @@ use crate::weald::realm::retention::{chains_partition, manifest_key};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::blob;
 use drover_storage::blob::{Job, ObjectName, Output, UploadId};
 use drover_wire::id::{GroupId, Hash};
@@ -58,21 +59,21 @@ impl Objects {
 
 /// Whether the collector has work on a multipart upload. An upload that is still open, or still has parts, is due when
 /// it expires. Of any other upload only the record is left, which is due a day after the expiry.
-fn is_upload_due(upload: &Upload, wall_ms: u64) -> bool {
+fn is_upload_due(upload: &Upload, wall: WallTime) -> bool {
     let is_cleared = upload.state != UploadState::Open && upload.parts.is_empty();
     let kept_ms = if is_cleared { DAY_MS } else { 0 };
-    wall_ms > upload.expires_ms + kept_ms
+    wall > WallTime::from_ms(upload.expires_ms + kept_ms)
 }
 
 /// Deletes the parts of expired multipart uploads, page by page. Then goes on to delete each group's due objects.
 fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
-    let wall_ms = cx.wall_ms;
+    let wall = cx.wall;
     let page = cx.ledger().uploads.range((from, Unbounded)).take(PAGE);
     let Some((&last, _)) = page.clone().last() else {
         return next_group(cx, None);
     };
     let (ids, keys): (Vec<_>, _) = page
-        .filter(|(_, upload)| is_upload_due(upload, wall_ms))
+        .filter(|(_, upload)| is_upload_due(upload, wall))
         .map(|(id, upload)| (*id, upload.object()))
         .unzip();
 
@@ -81,7 +82,7 @@ fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
         let mut due = Vec::new();
         for id in ids {
             if let Some(upload) = cx.ledger().uploads.get(&id)
-                && is_upload_due(upload, wall_ms)
+                && is_upload_due(upload, wall)
             {
                 due.push((id, upload.clone()));
             }
@@ -111,12 +112,12 @@ fn end_uploads(
     for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
         if !is_deleted {
             // The job spares an upload while a part is still being written, so that transfer gets time to finish.
-            upload.expires_ms = cx.wall_ms + LIFETIME_MS;
+            upload.expires_ms = (cx.wall + LIFETIME_MS).as_ms();
         } else if upload.state == UploadState::Open {
             upload.state = UploadState::Aborted;
             upload.parts.clear();
             counts.multipart_aborted += 1;
-        } else if cx.wall_ms <= upload.expires_ms + DAY_MS {
+        } else if cx.wall <= WallTime::from_ms(upload.expires_ms + DAY_MS) {
             // While the record exists, a late or repeated request still finds out how the upload ended.
             upload.parts.clear();
         } else {
@@ -193,7 +194,8 @@ fn delete_orphans(mut cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Obj
         .collect();
     let keys = stored_ms.keys().copied().collect();
 
-    let is_due: IsDue = Box::new(move |cx, key| is_unrecorded_due(cx, key, stored_ms[&key]));
+    let is_due: IsDue =
+        Box::new(move |cx, key| is_unrecorded_due(cx, key, WallTime::from_ms(stored_ms[&key])));
     let next_page: Step = Box::new(move |cx| delete_orphans(cx, group, listed));
     delete_due(cx, group, keys, is_due, next_page)
 }

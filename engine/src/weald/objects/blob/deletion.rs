@@ -75,7 +75,7 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
                     Marker::ThisTask => records::remove(Mark::record_key(key)),
                     // The delete request of the task that made the mark may still reach the object store, where it
                     // would remove a new upload. So uploads and claims stay refused for a while.
-                    Marker::Another => Mark::until(cx.wall_ms + REFUSAL_MS).record(key),
+                    Marker::Another => Mark::until(cx.wall + REFUSAL_MS).record(key),
                 });
             }
         }
@@ -112,7 +112,7 @@ fn finish(cx: Running<'_>, marks: &[(Key, Mark)], then: Step) -> StepResult {
 pub(super) fn lock_unmarked(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
     let check = |cx: Running<'_>| {
         let marks = locked_marks(&cx);
-        if marks.iter().all(|(_, mark)| mark.has_expired(cx.wall_ms)) {
+        if marks.iter().all(|(_, mark)| mark.has_expired(cx.wall)) {
             then(cx)
         } else {
             finish(cx, &marks, Box::new(|_| Err(BUSY)))
@@ -131,7 +131,7 @@ pub(super) fn sweep_marks(cx: Running<'_>, from: Bound<Key>, then: Step) -> Step
 
     let sweep = move |cx: Running<'_>| {
         let marks = locked_marks(&cx);
-        let expired = marks.iter().filter(|(_, mark)| mark.has_expired(cx.wall_ms));
+        let expired = marks.iter().filter(|(_, mark)| mark.has_expired(cx.wall));
         let writes = expired
             .map(|(key, _)| records::remove(Mark::record_key(*key)))
             .collect();

@@ -14,6 +14,7 @@ use crate::weald::limits::DAY_MS;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::Key;
 use crate::weald::realm::retention::destruction_name;
+use drover_common::time::WallTime;
 use drover_storage::copied_at_ms;
 use drover_wire::weald::retention::{Destruction, Policy};
 
@@ -27,18 +28,18 @@ pub(super) fn is_recorded_due(cx: &Running<'_>, key: Key) -> bool {
         return false;
     };
     if let Some(claimed_ms) = object.claimed_ms {
-        return retention_end_ms(cx.realm, key, claimed_ms).is_some_and(|end_ms| cx.wall_ms >= end_ms);
+        return retention_end(cx.realm, key, WallTime::from_ms(claimed_ms)).is_some_and(|end| cx.wall >= end);
     }
 
     let is_in_use = ledger
         .open_upload(object)
         .is_some_and(|(_, upload)| !upload.parts.is_empty());
     let grace_ms = cx.task.blobs.unclaimed_grace_ms;
-    !is_in_use && cx.wall_ms >= object.last_put_ms.saturating_add(grace_ms)
+    !is_in_use && cx.wall >= WallTime::from_ms(object.last_put_ms.saturating_add(grace_ms))
 }
 
-/// Whether the object has no record, and is due. `stored_ms` is the time that the object store reports for it.
-pub(super) fn is_unrecorded_due(cx: &Running<'_>, key @ (group, _): Key, stored_ms: u64) -> bool {
+/// Whether the object has no record, and is due. `stored_at` is the time that the object store reports for it.
+pub(super) fn is_unrecorded_due(cx: &Running<'_>, key @ (group, _): Key, stored_at: WallTime) -> bool {
     let ledger = cx.ledger();
     if ledger.objects.contains_key(&key) {
         return false;
@@ -46,12 +47,12 @@ pub(super) fn is_unrecorded_due(cx: &Running<'_>, key @ (group, _): Key, stored_
 
     // A group without any object's record is the likeliest to have lost its records, so age alone never counts there.
     if let Some(age_ms) = cx.task.blobs.stray_age_ms
-        && cx.wall_ms.saturating_sub(stored_ms) >= age_ms
+        && cx.wall.ms_since(stored_at) >= age_ms
         && ledger.has_objects_in(group)
     {
         return true;
     }
-    retention_end_ms(cx.realm, key, stored_ms).is_some_and(|end_ms| cx.wall_ms >= end_ms)
+    retention_end(cx.realm, key, stored_at).is_some_and(|end| cx.wall >= end)
 }
 
 /// Whether the object is only reserved, and its last Put precedes the latest restore. A manifest may then have claimed
@@ -64,9 +65,9 @@ pub(super) fn may_have_lost_its_claim(cx: &Running<'_>, key: Key) -> bool {
     reservation.is_some_and(|reserved| reserved.last_put_ms < restored_ms)
 }
 
-/// When the group's retention records allow the deletion of an object that was claimed at `claimed_ms`. `None` if it
+/// When the group's retention records allow the deletion of an object that was claimed at `claimed_at`. `None` if it
 /// has to be kept.
-fn retention_end_ms(realm: &Realm, (group, hash): Key, claimed_ms: u64) -> Option<u64> {
+fn retention_end(realm: &Realm, (group, hash): Key, claimed_at: WallTime) -> Option<WallTime> {
     let chain = realm.retention(&group)?;
     if chain.frozen.is_some() {
         return None;
@@ -74,12 +75,12 @@ fn retention_end_ms(realm: &Realm, (group, hash): Key, claimed_ms: u64) -> Optio
 
     let name = destruction_name(Destruction::BLOB, &hash);
     if let Some(destruction) = realm.destructions.get(&(group, name)) {
-        let not_before_ms = destruction.not_before_s.saturating_mul(1000);
-        return Some(not_before_ms.max(destruction.recorded_ms + RECOVERY_MS));
+        let not_before = WallTime::from_ms(destruction.not_before_s.saturating_mul(1000));
+        return Some(not_before.max(WallTime::from_ms(destruction.recorded_ms) + RECOVERY_MS));
     }
 
     let policy = chain.policy.as_ref()?;
     let days = u64::from(policy.media_after_days.max(Policy::MEDIA_DAYS_MIN));
-    let not_before_ms = policy.not_before_s.saturating_mul(1000);
-    Some(not_before_ms.max(claimed_ms.saturating_add(days * DAY_MS)))
+    let not_before = WallTime::from_ms(policy.not_before_s.saturating_mul(1000));
+    Some(not_before.max(claimed_at.saturating_add(days * DAY_MS)))
 }

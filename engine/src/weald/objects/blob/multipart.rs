@@ -97,7 +97,7 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
             return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
         }
 
-        object.expires_ms = cx.wall_ms + LIFETIME_MS;
+        object.expires_ms = (cx.wall + LIFETIME_MS).as_ms();
         upload.expires_ms = object.expires_ms;
         cx.commit(vec![object.record(key), upload.record(id)], move |cx| {
             cx.answer_url(id.part(number), Access::Put(bytes), |url, expires_in_s| {

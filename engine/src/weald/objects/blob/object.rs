@@ -13,6 +13,7 @@ use crate::weald::ids::DeviceIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Budget, Key, LIFETIME_MS, Object, Upload};
 use crate::weald::refusal::Refusal;
+use drover_common::time::WallTime;
 use drover_storage::blob::{Access, Job, ObjectName, Output, PART_BYTES, URL_LIFETIME_S};
 use drover_wire::id::{EntryHash, GroupId, Hash};
 use drover_wire::weald::access::LIST_MAX;
@@ -38,7 +39,7 @@ pub(crate) fn put(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
 /// collector deletes it restarts, because the client is about to list it in one. Its quota usage does not change.
 fn exists(cx: Running<'_>, key: Key) -> StepResult {
     let renewed = cx.ledger().reservation(key).map(|reserved| Object {
-        last_put_ms: cx.wall_ms,
+        last_put_ms: cx.wall.as_ms(),
         ..reserved
     });
     let writes = renewed.iter().map(|object| object.record(key)).collect();
@@ -59,7 +60,7 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     // upload, whose Abort removes the record. The quota is the workspace's own, or else the relay's default.
     let evades_quota = |before: &Object| {
         let becomes_multipart = before.bytes <= PART_BYTES && bytes > PART_BYTES;
-        (before.bytes > bytes || becomes_multipart) && cx.wall_ms <= before.expires_ms
+        (before.bytes > bytes || becomes_multipart) && cx.wall <= WallTime::from_ms(before.expires_ms)
     };
     if ledger.objects.get(&key).is_some_and(evades_quota) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
@@ -98,8 +99,8 @@ fn commit_reservation(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
 
     let mut object = Object {
         bytes,
-        last_put_ms: cx.wall_ms,
-        expires_ms: cx.wall_ms + LIFETIME_MS,
+        last_put_ms: cx.wall.as_ms(),
+        expires_ms: (cx.wall + LIFETIME_MS).as_ms(),
         claimed_ms: None,
         upload: None,
         was_stored: None, // the next claim records whether the object store has the object
@@ -140,7 +141,7 @@ pub(crate) fn get(cx: Running<'_>, client: Client, key: Key) -> StepResult {
             return cx.answer(Response::NotFound);
         };
 
-        client.budget(cx.realm)?.download(cx.wall_ms, bytes)?;
+        client.budget(cx.realm)?.download(cx.wall, bytes)?;
         cx.tell(Notice::Downloaded(cx.realm.index, bytes));
         cx.answer_url(name, Access::Get, |url, expires_in_s| Response::Download {
             url,

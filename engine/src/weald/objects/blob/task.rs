@@ -16,6 +16,7 @@ use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
 use crate::weald::realm::object_store::{Blobs, Completion, UnmovedUploads};
 use crate::weald::refusal::{FrameTag, Refusal};
+use drover_common::time::WallTime;
 use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
 use drover_storage::control::Write;
@@ -158,7 +159,7 @@ impl Task {
     ) {
         let realm_idx = self.realm_idx;
         let requester = self.requester;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         // Another node may have served the realm since the task began. Dropping the task releases its lock.
         if cx.serving(&realm.id) != Some(self.generation) {
             cx.fail(realm_idx, requester);
@@ -170,7 +171,7 @@ impl Task {
             realm,
             cx: cx.reborrow(),
             task: self,
-            wall_ms,
+            wall,
         };
         match (step(running), requester) {
             (Ok(()), _) => {}
@@ -204,7 +205,7 @@ pub(crate) struct Running<'a> {
     pub(super) realm: &'a mut Realm,
     cx: Context<'a, Objects>,
     pub(super) task: Task,
-    pub(super) wall_ms: u64,
+    pub(super) wall: WallTime,
 }
 
 impl Running<'_> {
@@ -399,7 +400,7 @@ impl Running<'_> {
         access: Access,
         response: fn(&str, u64) -> Response<'_>,
     ) -> StepResult {
-        let sign = Job::Sign(name, access, self.wall_ms / 1000);
+        let sign = Job::Sign(name, access, self.wall.as_ms() / 1000);
         self.job(sign, move |cx, output| match output {
             Output::Url(url) => cx.answer(response(&url, url_lifetime_s(&url))),
             _ => Err(UNAVAILABLE),

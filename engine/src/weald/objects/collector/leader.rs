@@ -13,6 +13,7 @@ use crate::weald::context::env::Env;
 use crate::weald::objects::blob::operator::{restore_marker_realm, spend_restore_marker};
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::sweep::Depth;
+use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::control::Names;
 
@@ -33,7 +34,7 @@ pub(super) struct Roster {
     missed: Vec<RealmId>,
     rounds: usize,
     /// The monotonic time at which the missed workspaces are retried. It is set only during the pause before a retry.
-    pub(super) resume_ms: Option<u64>,
+    pub(super) resume_at: Option<MonoTime>,
 }
 
 impl Collector {
@@ -73,7 +74,7 @@ impl Collector {
                 in_flight: 0,
                 missed: Vec::new(),
                 rounds: 0,
-                resume_ms: None,
+                resume_at: None,
             });
             collector.continue_roster(cx);
         });
@@ -82,13 +83,13 @@ impl Collector {
     /// Sends sweep orders for further workspaces, up to [`IN_FLIGHT_MAX`] at a time. When all are answered, it
     /// schedules a retry of the missed ones, or ends the pass.
     pub(super) fn continue_roster(&mut self, cx: &mut Context<'_, Self>) {
-        let now_ms = cx.now.mono_ms;
+        let now = cx.now.mono;
         while let Some(roster) = self.pass.as_mut().and_then(|pass| pass.roster.as_mut()) {
-            roster.resume_ms.take_if(|at_ms| now_ms >= *at_ms);
+            roster.resume_at.take_if(|at| now >= *at);
             if cx.draining {
                 // A node that is shutting down sends no further orders, and ends the pass as soon as it can.
                 roster.missed.append(&mut roster.unsent);
-            } else if roster.resume_ms.is_some() || roster.in_flight >= IN_FLIGHT_MAX {
+            } else if roster.resume_at.is_some() || roster.in_flight >= IN_FLIGHT_MAX {
                 return;
             }
 
@@ -107,10 +108,10 @@ impl Collector {
             // another round, until `PAUSES_MS` runs out.
             let missed = roster.missed.len();
             match PAUSES_MS.get(roster.rounds) {
-                Some(pause_ms) if missed > 0 && !cx.draining => {
+                Some(&pause_ms) if missed > 0 && !cx.draining => {
                     roster.unsent = std::mem::take(&mut roster.missed);
                     roster.rounds += 1;
-                    roster.resume_ms = Some(now_ms + pause_ms);
+                    roster.resume_at = Some(now + pause_ms);
                 }
                 _ => {
                     self.end_led_pass(missed as u64, cx);

@@ -38,7 +38,7 @@ impl Collector {
                 .config
                 .janitor_interval_ms
                 .saturating_mul(INTERVALS_PER_LISTING);
-            match since_ms.and_then(|since_ms| cx.now.wall_ms.checked_sub(since_ms)) {
+            match since_ms.and_then(|since_ms| cx.now.wall.as_ms().checked_sub(since_ms)) {
                 Some(waited_ms) if waited_ms < period_ms => collector.run_pass(false, cx),
                 Some(_) => collector.begin_wait(true, cx),
                 // The store is new, restored or copied, or the clock was set back.
@@ -56,7 +56,7 @@ impl Collector {
         };
 
         let batch = ControlBatch {
-            writes: vec![records::put(WAITING_SINCE.to_vec(), &cx.now.wall_ms)],
+            writes: vec![records::put(WAITING_SINCE.to_vec(), &cx.now.wall.as_ms())],
             ..ControlBatch::default()
         };
         let request = Request::Commit(partition, generation, batch);

@@ -11,6 +11,7 @@ use crate::weald::context::Context;
 use crate::weald::context::env::Env;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::sweep::Depth;
+use drover_common::time::MonoTime;
 use drover_storage::{Generation, RealmId};
 use minicbor::{Decode, Encode};
 use std::collections::VecDeque;
@@ -64,7 +65,7 @@ struct Order {
     /// [`Outcome::Running`] until the leader repeats the order.
     asker: Option<Asker>,
     /// When a leader on another node is told [`Outcome::Running`], unless the sweep has ended by then. Monotonic time.
-    answer_ms: u64,
+    answer_at: MonoTime,
 }
 
 /// The orders that a shard has received. An order is a request from the leader of a pass to sweep one workspace.
@@ -86,17 +87,17 @@ impl Orders {
     }
 
     /// The nearest deadline for answering another node that waits for a sweep, in monotonic time.
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub(super) fn next_due(&self) -> Option<MonoTime> {
         let called = |order: &&Order| matches!(order.asker, Some(Asker::Node(_)));
         self.queue
             .iter()
             .filter(called)
-            .map(|order| order.answer_ms)
+            .map(|order| order.answer_at)
             .min()
     }
 
-    pub(super) fn answer_due_calls(&mut self, now_ms: u64, cx: &mut Context<'_, Collector>) {
-        for order in self.queue.iter_mut().filter(|order| now_ms >= order.answer_ms) {
+    pub(super) fn answer_due_calls(&mut self, now: MonoTime, cx: &mut Context<'_, Collector>) {
+        for order in self.queue.iter_mut().filter(|order| now >= order.answer_at) {
             if let Some(asker) = order.asker.take_if(|asker| matches!(asker, Asker::Node(_))) {
                 answer(asker, order.realm.clone(), Progress::of(Outcome::Running), cx);
             }
@@ -123,13 +124,13 @@ impl Collector {
         cx: &mut Context<'_, Self>,
     ) {
         let queue = &mut self.orders.queue;
-        let answer_ms = cx.now.mono_ms + ANSWER_MS;
+        let answer_at = cx.now.mono + ANSWER_MS;
 
         let is_repeated =
             |order: &&mut Order| order.asker.is_none() && order.realm == realm && order.depth == depth;
         if let Some(order) = queue.iter_mut().find(is_repeated) {
             order.asker = Some(asker);
-            order.answer_ms = answer_ms;
+            order.answer_at = answer_at;
             return;
         }
 
@@ -141,7 +142,7 @@ impl Collector {
             realm,
             depth,
             asker: Some(asker),
-            answer_ms,
+            answer_at,
         });
         if queue.len() == 1 {
             self.begin_order(cx);

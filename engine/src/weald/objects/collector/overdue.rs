@@ -8,6 +8,7 @@ use crate::core::{Answer, Request};
 use crate::weald::context::Context;
 use crate::weald::limits::DAY_MS;
 use crate::weald::realm::collected::Overdue;
+use drover_common::time::WallTime;
 use drover_storage::control::Names;
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{RealmId, StoreError};
@@ -25,15 +26,15 @@ struct RealmCount {
     realm: RealmId,
     /// The groups that are still to be counted.
     groups: Vec<GroupId>,
-    wall_ms: u64,
-    cutoff_ms: u64,
+    wall: WallTime,
+    cutoff: WallTime,
     sum: Overdue,
 }
 
 impl RealmCount {
     fn add(&mut self, tally: &Tally) {
-        if let Some(oldest_ms) = tally.oldest_ms {
-            let days = self.wall_ms.saturating_sub(oldest_ms) / DAY_MS;
+        if let Some(oldest_at) = tally.oldest_at {
+            let days = self.wall.ms_since(oldest_at) / DAY_MS;
             self.sum.oldest_days = self.sum.oldest_days.max(days);
             self.sum.envelopes += tally.envelopes;
             self.sum.workspaces = 1;
@@ -65,8 +66,8 @@ impl Collector {
         let mut count = RealmCount {
             realm: realm.clone(),
             groups: Vec::new(),
-            wall_ms: cx.now.wall_ms,
-            cutoff_ms: cx.now.wall_ms.saturating_sub(days.saturating_mul(DAY_MS)),
+            wall: cx.now.wall,
+            cutoff: cx.now.wall.saturating_sub(days.saturating_mul(DAY_MS)),
             sum: Overdue::default(),
         };
         if ordered.is_none() {
@@ -97,9 +98,7 @@ impl Collector {
     fn count_groups(&mut self, mut count: RealmCount, cx: &mut Context<'_, Self>) {
         let generation = self.orders.generation;
         while let Some(group) = count.groups.pop() {
-            let tally = self
-                .tallies
-                .resume(&count.realm, group, count.cutoff_ms, generation);
+            let tally = self.tallies.resume(&count.realm, group, count.cutoff, generation);
             if tally.is_current() {
                 count.add(&tally);
                 continue;
@@ -109,7 +108,7 @@ impl Collector {
                 kind: Kind::ENVELOPES,
                 key: group.0,
             };
-            let search = Search::new(stream, tally, count.wall_ms);
+            let search = Search::new(stream, tally, count.wall);
             // In a cluster, this node first takes the stream over under its own generation. Before that, the stream's
             // last records may be writes of a former owner, and those will never be acknowledged.
             let request = match generation {

@@ -72,9 +72,9 @@ impl Collector {
         records: Result<Vec<(Vec<u8>, Bytes)>, StoreError>,
         cx: &mut Context<'_, Self>,
     ) {
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         let in_use = cx.reads.of_realm(realm.index);
-        let found = records.and_then(|records| steps::in_partition(realm, step, &records, &in_use, wall_ms));
+        let found = records.and_then(|records| steps::in_partition(realm, step, &records, &in_use, wall));
         match found {
             Ok(mut rest) => match rest.pop_front() {
                 Some(first) => Self::commit_sweep(realm, step, first, rest, cx),
@@ -127,7 +127,7 @@ impl Collector {
             }
             Change::Handoff => {
                 realm.handoff = None;
-                realm.note_founders(&cx.directory, cx.now.wall_ms);
+                realm.note_founders(&cx.directory, cx.now.wall);
             }
             Change::PackageLists {
                 package_lists,
@@ -140,7 +140,7 @@ impl Collector {
             Change::Seats { seats, invites } => {
                 realm.seats.extend(seats);
                 realm.invites.extend(invites);
-                realm.note_founders(&cx.directory, cx.now.wall_ms);
+                realm.note_founders(&cx.directory, cx.now.wall);
             }
             Change::Invites(invites) => {
                 for (token, invite) in invites {
@@ -197,7 +197,7 @@ impl Operation for Sweep {
         cx: &mut Context<'_, Collector>,
     ) {
         let first = *self;
-        let wall_ms = cx.now.wall_ms;
+        let wall = cx.now.wall;
         // Only the infrequent listing passes run the steps that read a whole partition.
         let is_listing_pass = collector.shard_pass.as_ref().is_some_and(|s| s.depth.listing);
 
@@ -224,7 +224,7 @@ impl Operation for Sweep {
                     );
                     return;
                 }
-            } else if let Some(found) = steps::in_memory(realm, step, wall_ms) {
+            } else if let Some(found) = steps::in_memory(realm, step, wall) {
                 let further_commits = VecDeque::new();
                 Collector::commit_sweep(realm, step, found, further_commits, cx);
                 return;

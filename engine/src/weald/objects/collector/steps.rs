@@ -10,6 +10,7 @@ use crate::weald::realm::records::{Invite, InviteState, PackageList, Seat, Store
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
+use drover_common::time::WallTime;
 use drover_storage::control::{ControlBatch, Write};
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{EntryHash, Hash, Nonce, Token};
@@ -71,22 +72,22 @@ pub(super) fn whole_partition(step: Sweep, realm: &RealmId) -> Option<Partition>
 }
 
 /// The next commit, limited in size, of a step that finds its work in the realm's memory; `None` if nothing is left.
-pub(super) fn in_memory(realm: &Realm, step: Sweep, wall_ms: u64) -> Option<StepCommit> {
+pub(super) fn in_memory(realm: &Realm, step: Sweep, wall: WallTime) -> Option<StepCommit> {
     match step {
-        Sweep::Wakes => wakes(realm, wall_ms),
-        Sweep::Handoff => handoff(realm, wall_ms),
-        Sweep::Packages => packages(realm, wall_ms),
-        Sweep::Seats => seats(realm, wall_ms),
-        Sweep::Invites => invites(realm, wall_ms),
-        Sweep::Tombstones => tombstones(realm, wall_ms),
-        Sweep::Attempts => attempts(realm, wall_ms),
+        Sweep::Wakes => wakes(realm, wall),
+        Sweep::Handoff => handoff(realm, wall),
+        Sweep::Packages => packages(realm, wall),
+        Sweep::Seats => seats(realm, wall),
+        Sweep::Invites => invites(realm, wall),
+        Sweep::Tombstones => tombstones(realm, wall),
+        Sweep::Attempts => attempts(realm, wall),
         Sweep::Blobs | Sweep::Wraps | Sweep::Orphans => None,
     }
 }
 
 /// Deletes expired wake registrations, and frees their push handles in the directory.
-fn wakes(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
-    let expired: Vec<_> = realm.wakes.expired(wall_ms).take(SWEPT_PER_COMMIT).collect();
+fn wakes(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
+    let expired: Vec<_> = realm.wakes.expired(wall).take(SWEPT_PER_COMMIT).collect();
     if expired.is_empty() {
         return None;
     }
@@ -110,8 +111,8 @@ fn wakes(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 }
 
 /// Deletes the handoff, which is the workspace's first invite encrypted for the operator, once it has expired.
-fn handoff(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
-    if wall_ms < realm.handoff.as_ref()?.expires_ms {
+fn handoff(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
+    if wall < WallTime::from_ms(realm.handoff.as_ref()?.expires_ms) {
         return None;
     }
 
@@ -124,16 +125,19 @@ fn handoff(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 }
 
 /// Takes expired key packages off their lists. The packages themselves are deleted once that is durable.
-fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+fn packages(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
     let mut packages = Vec::new();
     let mut package_lists = Vec::new();
     for (hash, list) in &realm.package_lists {
-        let expired = list.entries.iter().filter(|e| wall_ms >= e.expires_ms);
+        let expired = list
+            .entries
+            .iter()
+            .filter(|e| wall >= WallTime::from_ms(e.expires_ms));
         let before = packages.len();
         packages.extend(expired.map(|e| (*hash, e.id)));
         if packages.len() > before {
             let mut list = list.clone();
-            list.entries.retain(|e| wall_ms < e.expires_ms);
+            list.entries.retain(|e| wall < WallTime::from_ms(e.expires_ms));
             package_lists.push((*hash, list));
         }
         if packages.len() >= SWEPT_PER_COMMIT {
@@ -164,11 +168,11 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 
 /// Releases the seats whose reservation has expired unused. Each becomes available again on its invite, if that is
 /// live, but an invite never offers more seats than its number of uses.
-fn seats(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+fn seats(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
     let lapsed = realm
         .seats
         .iter()
-        .filter(|(_, seat)| !seat.consumed && !seat.released && seat.expires_ms <= wall_ms)
+        .filter(|(_, seat)| !seat.consumed && !seat.released && seat.expires_ms <= wall.as_ms())
         .take(SWEPT_PER_COMMIT);
     let seats: Vec<((Token, Nonce), Seat)> = lapsed
         .map(|(key, seat)| {
@@ -211,11 +215,11 @@ fn seats(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 }
 
 /// Marks expired invites as spent. The temporary admissions (grants) of devices that used them are left unchanged.
-fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+fn invites(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
     let ended = realm
         .invites
         .iter()
-        .filter(|(_, invite)| invite.state == InviteState::Live && invite.expires_ms <= wall_ms)
+        .filter(|(_, invite)| invite.state == InviteState::Live && invite.expires_ms <= wall.as_ms())
         .take(SWEPT_PER_COMMIT);
     let mut spent: Vec<(Token, Invite)> = ended
         .map(|(token, invite)| {
@@ -250,18 +254,18 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 /// is kept while a device that used it has a live grant. The bootstrap invite is always kept, with its genesis record.
 ///
 /// An invite's seats, its counts of wrong codes and its records of JOIN's commit step are deleted with it.
-fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+fn tombstones(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
     let mut needed: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {
         let grant = realm.grants.get(&EntryHash(seat.device_hash));
-        if grant.is_some_and(|grant| grant.is_live(wall_ms)) {
+        if grant.is_some_and(|grant| grant.is_live(wall)) {
             needed.insert(*token);
         }
     }
 
     // An expired invite that is still live is first ended by the `Invites` step, which also deletes its bundles.
     let over = |invite: &Invite| {
-        invite.state != InviteState::Live && !invite.bootstrap && invite.expires_ms <= wall_ms
+        invite.state != InviteState::Live && !invite.bootstrap && invite.expires_ms <= wall.as_ms()
     };
     let tokens: HashSet<Token> = realm
         .invites
@@ -293,11 +297,11 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 }
 
 /// Deletes the counters of wrong invite codes whose window and cooldown have both ended.
-fn attempts(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
+fn attempts(realm: &Realm, wall: WallTime) -> Option<StepCommit> {
     let idle: Vec<(Token, [u8; 32])> = realm
         .attempts
         .iter()
-        .filter(|(_, attempt)| !attempt.is_live(wall_ms))
+        .filter(|(_, attempt)| !attempt.is_live(wall))
         .map(|(key, _)| *key)
         .take(SWEPT_PER_COMMIT)
         .collect();
@@ -326,10 +330,10 @@ pub(super) fn in_partition(
     step: Sweep,
     stored: &[(Vec<u8>, Bytes)],
     in_use: &HashSet<(Hash, u64)>,
-    wall_ms: u64,
+    wall: WallTime,
 ) -> Result<VecDeque<StepCommit>, StoreError> {
     let writes = match step {
-        Sweep::Wraps => expired_prior_wraps(stored, wall_ms)?,
+        Sweep::Wraps => expired_prior_wraps(stored, wall)?,
         Sweep::Orphans => orphaned_packages(realm, stored, in_use)?,
         _ => Vec::new(),
     };
@@ -363,11 +367,11 @@ pub(super) fn in_partition(
 }
 
 /// The writes that drop the previous value from each wrap record in which that value has expired.
-fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall_ms: u64) -> Result<Vec<Write>, StoreError> {
+fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall: WallTime) -> Result<Vec<Write>, StoreError> {
     let mut writes = Vec::new();
     for (key, value) in stored {
         // Decode only the expiry first, since most wraps do not change.
-        if !records::get::<records::PriorExpiry>(value)?.is_over(wall_ms) {
+        if !records::get::<records::PriorExpiry>(value)?.is_over(wall) {
             continue;
         }
         let wrap: StoredWrap = records::get(value)?;

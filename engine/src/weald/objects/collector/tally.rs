@@ -4,6 +4,7 @@
 //! until the next envelope can have become overdue. Sequence numbers have gaps, so it counts the entries of the index.
 
 use crate::core::{Answer, Request};
+use drover_common::time::WallTime;
 use drover_storage::log::Record;
 use drover_storage::stream::Stream;
 use drover_storage::{Generation, RealmId, StoreError};
@@ -26,12 +27,12 @@ pub(super) struct Tally {
     /// The number of envelopes below `next_seq`, all of which are overdue.
     pub(super) envelopes: u64,
     /// When the first of them was received.
-    pub(super) oldest_ms: Option<u64>,
+    pub(super) oldest_at: Option<WallTime>,
     next_seq: u64,
     /// No envelope from `next_seq` on was received before this time.
-    rest_since_ms: u64,
+    rest_since: WallTime,
     /// The start of the retention window when the tally was last used.
-    cutoff_ms: u64,
+    cutoff: WallTime,
     /// In a cluster, the generation under which this node has counted.
     generation: Option<Generation>,
 }
@@ -39,7 +40,7 @@ pub(super) struct Tally {
 impl Tally {
     /// Whether all overdue envelopes are counted.
     pub(super) fn is_current(&self) -> bool {
-        self.rest_since_ms >= self.cutoff_ms
+        self.rest_since >= self.cutoff
     }
 }
 
@@ -48,20 +49,20 @@ impl Tally {
 pub(crate) struct Tallies(HashMap<RealmId, HashMap<GroupId, Tally>>);
 
 impl Tallies {
-    /// Returns the group's tally for a window that starts at `cutoff_ms`. The tally starts over if the clock was set back,
+    /// Returns the group's tally for a window that starts at `cutoff`. The tally starts over if the clock was set back,
     /// or if another node may have served the workspace meanwhile.
     pub(super) fn resume(
         &mut self,
         realm: &RealmId,
         group: GroupId,
-        cutoff_ms: u64,
+        cutoff: WallTime,
         generation: Option<Generation>,
     ) -> Tally {
         let tally = self.0.entry(realm.clone()).or_default().entry(group).or_default();
-        if cutoff_ms < tally.cutoff_ms || generation != tally.generation {
+        if cutoff < tally.cutoff || generation != tally.generation {
             *tally = Tally::default();
         }
-        tally.cutoff_ms = cutoff_ms;
+        tally.cutoff = cutoff;
         tally.generation = generation;
         *tally
     }
@@ -90,7 +91,7 @@ pub(super) struct Search {
     pub(super) stream: Stream,
     pub(super) tally: Tally,
     /// A time before the search's first read.
-    began_ms: u64,
+    began_at: WallTime,
     page_entries: usize,
     /// The sequence numbers in the page that are not yet known to be overdue or recent.
     undecided: Vec<u64>,
@@ -99,11 +100,11 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn new(stream: Stream, tally: Tally, began_ms: u64) -> Self {
+    pub(super) fn new(stream: Stream, tally: Tally, began_at: WallTime) -> Self {
         Self {
             stream,
             tally,
-            began_ms,
+            began_at,
             page_entries: FIRST_PAGE_ENTRIES,
             undecided: Vec::new(),
             probe: None,
@@ -142,15 +143,15 @@ impl Search {
     fn first_uncounted_read(&mut self, record: Option<&Record>) -> Result<Option<Request>, StoreError> {
         let tally = &mut self.tally;
         let Some(record) = record else {
-            tally.rest_since_ms = self.began_ms.saturating_sub(COMMIT_MS_MAX);
+            tally.rest_since = self.began_at.saturating_sub(COMMIT_MS_MAX);
             return Ok(None);
         };
-        tally.rest_since_ms = received_ms(record)?;
+        tally.rest_since = received_at(record)?;
         if tally.is_current() {
             return Ok(None);
         }
 
-        tally.oldest_ms.get_or_insert(tally.rest_since_ms);
+        tally.oldest_at.get_or_insert(tally.rest_since);
         tally.envelopes += 1;
         tally.next_seq = record.seq + 1;
 
@@ -165,7 +166,7 @@ impl Search {
 
     fn probe_read(&mut self, place: usize, record: Option<&Record>) -> Result<(), StoreError> {
         if let Some(record) = record
-            && received_ms(record)? < self.tally.cutoff_ms
+            && received_at(record)? < self.tally.cutoff
         {
             self.tally.envelopes += place as u64 + 1;
             self.tally.next_seq = self.undecided[place] + 1;
@@ -179,7 +180,7 @@ impl Search {
     }
 }
 
-fn received_ms(record: &Record) -> Result<u64, StoreError> {
+fn received_at(record: &Record) -> Result<WallTime, StoreError> {
     let envelope = Envelope::decode(&record.bytes).map_err(|_| StoreError::Damaged)?;
-    Ok(envelope.ts_ms)
+    Ok(WallTime::from_ms(envelope.ts_ms))
 }

@@ -28,7 +28,7 @@ fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {
 }
 
 pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &mut Context<'_, Objects>) {
-    let wall_ms = cx.now.wall_ms;
+    let wall = cx.now.wall;
     let Kind::Control(control) = &pending.kind else {
         return; // the caller has already matched the kind
     };
@@ -36,7 +36,7 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     // The control for epoch 0 is self-signed, so only a device in the access set may send it. The temporary admission
     // of an invited device is not enough. Later controls are authorized by the previous epoch's key.
     if control.epoch == 0 {
-        let (admission, _) = realm.admits(&pending.device, wall_ms);
+        let (admission, _) = realm.admits(&pending.device, wall);
         if admission != Admission::InSet {
             let refusal = Refusal::denied(Cause::RetentionNotAuthorized);
             answer_blob(pending.origin, Err(refusal), cx);
@@ -119,7 +119,7 @@ fn decide_control(
     before: Option<&Control>,
     cx: &mut Context<'_, Objects>,
 ) {
-    let wall_ms = cx.now.wall_ms;
+    let wall = cx.now.wall;
     let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let ack = Ok(Response::Ack(control.digest()));
     match Retention::validate_control(control, accepted, before) {
@@ -139,7 +139,7 @@ fn decide_control(
         }
         Ok(ChainPosition::Conflicting) => {
             let mut next = current.clone();
-            next.freeze(control, wall_ms);
+            next.freeze(control, wall);
             let frozen = Err(next.frozen_refusal());
             // Nothing changes if the group is frozen already, and the conflict is known or the list of them is full.
             if next == current {

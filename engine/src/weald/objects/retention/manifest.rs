@@ -28,7 +28,7 @@ pub(super) fn start_manifest(
     claims: Vec<Write>,
     cx: &mut Context<'_, Objects>,
 ) {
-    let wall_ms = cx.now.wall_ms;
+    let wall = cx.now.wall;
     let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let digest = manifest.digest();
     if current.is_latest(&digest) {
@@ -39,7 +39,7 @@ pub(super) fn start_manifest(
     let mut next = current.clone();
     if let Err(fault) = manifest.check(current.control.as_ref(), current.manifest) {
         // The group's state records which manifest was refused and why, unless it has that record already.
-        next.refuse(manifest, &digest, fault, wall_ms);
+        next.refuse(manifest, &digest, fault, wall);
         let refused = Err(Refusal::malformed(Cause::RetentionRecordInvalid));
         if next == current {
             answer_blob(pending.origin, refused, cx);

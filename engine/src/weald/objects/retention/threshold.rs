@@ -80,7 +80,7 @@ pub(super) fn start_destruction(
     destruction: &Destruction,
     cx: &mut Context<'_, Objects>,
 ) {
-    let wall_ms = cx.now.wall_ms;
+    let wall = cx.now.wall;
     let current = realm.retention(&pending.group).cloned().unwrap_or_default();
     let digest = destruction.digest();
     let name = destruction_name(&destruction.kind, &destruction.target);
@@ -107,7 +107,7 @@ pub(super) fn start_destruction(
     let mut change = Change::of(pending, current, ack);
     let stored = Stored {
         not_before_s: destruction.not_before_s,
-        recorded_ms: wall_ms,
+        recorded_ms: wall.as_ms(),
         digest: digest.0,
     };
     change.destruction = Some((name, stored));

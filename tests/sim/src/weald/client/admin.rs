@@ -86,7 +86,7 @@ impl Admin {
 
         let mut scopes = me.groups.clone();
         scopes.sort_unstable();
-        let wall_ms = out.host.now().wall_ms;
+        let wall_ms = out.host.now().wall.as_ms();
         // The relay does not open the bundles or use `update_pub`, so they hold filler.
         let bundle_epoch = 1;
         let record = Record {

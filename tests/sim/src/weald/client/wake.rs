@@ -53,7 +53,7 @@ impl Kind for Sleeper {
         let wake = Wake::Register {
             handle,
             categories: out.host.rng.between(1, ALL_CATEGORIES) as u8,
-            expires_at_ms: out.host.now().wall_ms + out.host.rng.skewed(10_000, LIFETIME_MS_MAX),
+            expires_at_ms: out.host.now().wall.as_ms() + out.host.rng.skewed(10_000, LIFETIME_MS_MAX),
         };
         me.ask(&Frame::Wake(wake), Ask::Wake, out);
     }

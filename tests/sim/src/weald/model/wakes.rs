@@ -230,12 +230,12 @@ impl Wakes {
                 && sleeper.awake.is_empty()
                 && !self.forgotten.contains(&row.handle)
                 && row.categories & category.bit() != 0
-                && now.wall_ms < row.expires_ms
+                && now.wall.as_ms() < row.expires_ms
                 && access.always_lists(device)
                 && self
                     .last_record_wake_ms
                     .get(&row.handle)
-                    .is_none_or(|at_ms| at_ms + WINDOW_MS <= now.mono_ms)
+                    .is_none_or(|at_ms| at_ms + WINDOW_MS <= now.mono.as_ms())
             {
                 if let Some(waiting) = &mut awaiting_reload {
                     waiting.insert(row.handle);
@@ -261,7 +261,7 @@ impl Wakes {
         is_sure: bool,
     ) -> Result<PublicKey, Violation> {
         let is_call = category == Category::Call;
-        let wall_ms = now.wall_ms;
+        let wall_ms = now.wall.as_ms();
         if let Some(owed) = self.owed.get_mut(&shard) {
             // A wake for a call settles only an owed call, and any other wake only owed messages and handshakes.
             owed.retain(|(owed_handle, cause)| {
@@ -273,7 +273,7 @@ impl Wakes {
         // Only wakes for messages and handshakes are merged within `WINDOW_MS`, or wait while the relay reloads the
         // workspace after a write with an unknown outcome.
         if !is_call {
-            self.last_record_wake_ms.insert(*handle, now.mono_ms);
+            self.last_record_wake_ms.insert(*handle, now.mono.as_ms());
             if let Some(waiting) = self.awaiting_reload.get_mut(&workspace) {
                 waiting.remove(handle);
             }
@@ -303,7 +303,7 @@ impl Wakes {
         // connection (`is_sure` is false). The device may be late with a pong, and so count as absent. Or it was
         // admitted in this very turn, perhaps after the relay had decided to wake it.
         if is_sure
-            && !sleeper.is_pong_overdue(now.mono_ms)
+            && !sleeper.is_pong_overdue(now.mono.as_ms())
             && let Some((line, _)) = sleeper.awake.iter().find(|(_, since_us)| **since_us < now_us)
         {
             return fail(&format!("it is connected by line {line}"));

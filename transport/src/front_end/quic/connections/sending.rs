@@ -275,15 +275,15 @@ impl Connections {
             return;
         }
         port.stats().sample(connection, now);
-        // `mono_ms` rounds down, so add one to keep the timer from firing early.
-        let timeout_ms = connection.timeout().map(|at| clock::mono_ms(at) + 1);
+        // `mono` rounds down, so add one to keep the timer from firing early.
+        let timeout_at = connection.timeout().map(|at| clock::mono(at) + 1);
         let gate = connection.output.gate.as_ref();
-        let gate_due_ms = gate.and_then(|gate| gate.due_ms());
-        let mut timer_ms = timeout_ms.into_iter().chain(gate_due_ms).min();
+        let gate_due_at = gate.and_then(|gate| gate.due_at());
+        let mut timer_at = timeout_at.into_iter().chain(gate_due_at).min();
         if is_blocked {
-            timer_ms = timer_ms.map(|at_ms| at_ms.max(clock::mono_ms(now) + STALLED_TIMER_MS));
+            timer_at = timer_at.map(|at| at.max(clock::mono(now) + STALLED_TIMER_MS));
         }
-        self.timers.set(id, &mut entry.timer, timer_ms);
+        self.timers.set(id, &mut entry.timer, timer_at);
     }
 
     /// Closes every connection at once, with the code that tells its peer to reconnect. Called when the shard exits.

@@ -4,6 +4,7 @@
 //! and is moved to its right place only when it has become the first in the list.
 
 use super::{ConnectionKey, Connections};
+use drover_common::time::MonoTime;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -13,59 +14,59 @@ const TIMERS_MAX: usize = 256;
 /// One connection's timer.
 #[derive(Default)]
 pub(super) struct Timer {
-    due_ms: Option<u64>,
-    /// The time under which the connection is listed in [`Timers`], which is never later than `due_ms`.
-    listed_ms: Option<u64>,
+    due_at: Option<MonoTime>,
+    /// The time under which the connection is listed in [`Timers`], which is never later than `due_at`.
+    listed_at: Option<MonoTime>,
 }
 
-/// The connections that have a timer, ordered by [`Timer::listed_ms`].
+/// The connections that have a timer, ordered by [`Timer::listed_at`].
 #[derive(Default)]
 pub(super) struct Timers {
-    listed: BTreeSet<(u64, ConnectionKey)>,
+    listed: BTreeSet<(MonoTime, ConnectionKey)>,
 }
 
 impl Timers {
-    /// Sets a connection's timer, or stops it if `due_ms` is `None`.
-    pub(super) fn set(&mut self, id: ConnectionKey, timer: &mut Timer, due_ms: Option<u64>) {
-        timer.due_ms = due_ms;
-        if due_ms.unwrap_or(u64::MAX) < timer.listed_ms.unwrap_or(u64::MAX) {
+    /// Sets a connection's timer, or stops it if `due_at` is `None`.
+    pub(super) fn set(&mut self, id: ConnectionKey, timer: &mut Timer, due_at: Option<MonoTime>) {
+        timer.due_at = due_at;
+        if due_at.unwrap_or(MonoTime::MAX) < timer.listed_at.unwrap_or(MonoTime::MAX) {
             self.list(id, timer);
         }
     }
 
-    /// Makes a connection's timer due at `latest_ms`, unless it is due earlier.
-    pub(super) fn bring_forward(&mut self, id: ConnectionKey, timer: &mut Timer, latest_ms: u64) {
-        let due_ms = timer.due_ms.unwrap_or(u64::MAX).min(latest_ms);
-        self.set(id, timer, Some(due_ms));
+    /// Makes a connection's timer due at `latest`, unless it is due earlier.
+    pub(super) fn bring_forward(&mut self, id: ConnectionKey, timer: &mut Timer, latest: MonoTime) {
+        let due_at = timer.due_at.unwrap_or(MonoTime::MAX).min(latest);
+        self.set(id, timer, Some(due_at));
     }
 
     /// Takes a connection off the list.
     pub(super) fn remove(&mut self, id: ConnectionKey, timer: &Timer) {
-        if let Some(at_ms) = timer.listed_ms {
-            self.listed.remove(&(at_ms, id));
+        if let Some(at) = timer.listed_at {
+            self.listed.remove(&(at, id));
         }
     }
 
     /// Lists a connection under the time at which its timer is due.
     fn list(&mut self, id: ConnectionKey, timer: &mut Timer) {
         self.remove(id, timer);
-        timer.listed_ms = timer.due_ms;
-        if let Some(at_ms) = timer.due_ms {
-            self.listed.insert((at_ms, id));
+        timer.listed_at = timer.due_at;
+        if let Some(at) = timer.due_at {
+            self.listed.insert((at, id));
         }
     }
 }
 
 impl Connections {
     /// When there is something to do even if no packet arrives.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.timers.listed.first().map(|(at_ms, _)| *at_ms)
+    pub(crate) fn next_due(&self) -> Option<MonoTime> {
+        self.timers.listed.first().map(|(at, _)| *at)
     }
 
     /// Runs the timers that are due, up to [`TIMERS_MAX`].
-    pub(crate) fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now: MonoTime) {
         for _ in 0..TIMERS_MAX {
-            let Some(&(_, id)) = self.timers.listed.first().filter(|(at_ms, _)| *at_ms <= now_ms) else {
+            let Some(&(_, id)) = self.timers.listed.first().filter(|(at, _)| *at <= now) else {
                 return;
             };
             if self.relist_first_timer() {
@@ -100,7 +101,7 @@ impl Connections {
             return false;
         };
 
-        let is_put_off = entry.timer.listed_ms != entry.timer.due_ms;
+        let is_put_off = entry.timer.listed_at != entry.timer.due_at;
         if is_put_off {
             self.timers.list(id, &mut entry.timer);
         }

@@ -2,6 +2,7 @@
 //! oldest.
 
 use bytes::Bytes;
+use drover_common::time::MonoTime;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use drover_media::{Drops, Reason};
 use quinn_proto::Connection;
@@ -13,7 +14,7 @@ use std::collections::VecDeque;
 const HANDED_BYTES_MAX: usize = 2000;
 
 struct Waiting {
-    queued_ms: u64,
+    queued_at: MonoTime,
     datagram: Bytes,
 }
 
@@ -49,9 +50,9 @@ impl Datagrams {
     }
 
     /// Queues a datagram. Returns how many older ones were dropped to make room for it.
-    pub(super) fn push(&mut self, datagram: Bytes, now_ms: u64) -> usize {
+    pub(super) fn push(&mut self, datagram: Bytes, now: MonoTime) -> usize {
         let newest = Waiting {
-            queued_ms: now_ms,
+            queued_at: now,
             datagram,
         };
         let mut shed = 0;
@@ -65,8 +66,8 @@ impl Datagrams {
     }
 
     /// Drops the datagrams that are too old at this time, and returns their number.
-    pub(super) fn expire(&mut self, at_ms: u64) -> usize {
-        let is_old = |waiting: &Waiting| at_ms.saturating_sub(waiting.queued_ms) > LANE_AGE_MS_MAX;
+    pub(super) fn expire(&mut self, at: MonoTime) -> usize {
+        let is_old = |waiting: &Waiting| at.ms_since(waiting.queued_at) > LANE_AGE_MS_MAX;
         let mut shed = 0;
         while self.waiting.front().is_some_and(is_old) {
             self.pop();
@@ -106,17 +107,18 @@ mod tests {
     #[test]
     fn the_oldest_datagrams_go_when_they_are_too_many_or_too_old() {
         let mut datagrams = Datagrams::new(3500);
-        let shed = [0, 1, 2, 3].map(|number| datagrams.push(vec![number; 1000].into(), number.into()));
+        let shed = [0, 1, 2, 3]
+            .map(|number| datagrams.push(vec![number; 1000].into(), MonoTime::from_ms(number.into())));
         assert_eq!(shed, [0, 0, 0, 1]);
 
-        assert_eq!(datagrams.expire(1 + LANE_AGE_MS_MAX), 0);
-        assert_eq!(datagrams.expire(2 + LANE_AGE_MS_MAX), 1);
+        assert_eq!(datagrams.expire(MonoTime::from_ms(1 + LANE_AGE_MS_MAX)), 0);
+        assert_eq!(datagrams.expire(MonoTime::from_ms(2 + LANE_AGE_MS_MAX)), 1);
         assert_eq!(datagrams.pop().unwrap()[0], 2);
     }
 
     #[test]
     fn empty_datagrams_count_against_the_limit() {
         let mut datagrams = Datagrams::new(4096);
-        assert!((0..4096).any(|_| datagrams.push(Bytes::new(), 0) > 0));
+        assert!((0..4096).any(|_| datagrams.push(Bytes::new(), MonoTime::ZERO) > 0));
     }
 }

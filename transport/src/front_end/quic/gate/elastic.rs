@@ -4,6 +4,7 @@
 use super::path_model::PathModel;
 use crate::clock;
 use crate::front_end::quic::quinn_internals::round_trip::Acknowledgement;
+use drover_common::time::MonoTime;
 use quinn_proto::Connection;
 use std::time::Instant;
 
@@ -25,20 +26,20 @@ pub(in crate::front_end::quic) struct Elastic {
     /// `None` outside a call, and until quinn-proto has sent what it held when the call began.
     model: Option<PathModel>,
     /// The connection gets no model before this time.
-    barred_until_ms: u64,
-    kept_until_ms: u64,
+    barred_until: MonoTime,
+    kept_until: MonoTime,
     /// The bytes that may be handed over now.
     allowance: usize,
     /// The bytes that were handed over and are in no packet yet, so that the model does not know of them.
     unsent_bytes: usize,
     /// What is left of the [reserve](RESERVE_BYTES), and when it last grew.
     reserve_bytes: usize,
-    reserve_grew_ms: u64,
+    reserve_grew_at: MonoTime,
     /// Whether the last write has left video queued, and stored messages.
     does_video_wait: bool,
     do_stored_wait: bool,
     /// When the model lets waiting output go on. `None` unless only the model holds it back.
-    resume_ms: Option<u64>,
+    resume_at: Option<MonoTime>,
 }
 
 impl Elastic {
@@ -46,15 +47,15 @@ impl Elastic {
     pub(super) fn new(is_enabled: bool) -> Self {
         Self {
             model: None,
-            barred_until_ms: if is_enabled { 0 } else { u64::MAX },
-            kept_until_ms: 0,
+            barred_until: if is_enabled { MonoTime::ZERO } else { MonoTime::MAX },
+            kept_until: MonoTime::ZERO,
             allowance: usize::MAX,
             unsent_bytes: 0,
             reserve_bytes: 0,
-            reserve_grew_ms: 0,
+            reserve_grew_at: MonoTime::ZERO,
             does_video_wait: false,
             do_stored_wait: false,
-            resume_ms: None,
+            resume_at: None,
         }
     }
 
@@ -78,8 +79,8 @@ impl Elastic {
     }
 
     /// When the connection has to write again, even if no acknowledgement comes.
-    pub(in crate::front_end::quic) fn resume_ms(&self) -> Option<u64> {
-        self.resume_ms
+    pub(in crate::front_end::quic) fn resume_at(&self) -> Option<MonoTime> {
+        self.resume_at
     }
 
     /// Drops the model, because the path has changed. The next one starts afresh.
@@ -89,13 +90,13 @@ impl Elastic {
 
     /// Drops the model for a moment, because the shard is saturated. Acknowledgements that it reads late look like a
     /// queue, and the model's timers would add to its load.
-    pub(in crate::front_end::quic) fn suspend(&mut self, now_ms: u64) {
+    pub(in crate::front_end::quic) fn suspend(&mut self, now: MonoTime) {
         self.model = None;
-        self.barred_until_ms = self.barred_until_ms.max(now_ms + SUSPENDED_MS);
+        self.barred_until = self.barred_until.max(now + SUSPENDED_MS);
     }
 
     /// Asks the model for the allowance before a write.
-    pub(super) fn refresh(&mut self, quic: &Connection, now_ms: u64) {
+    pub(super) fn refresh(&mut self, quic: &Connection, now: MonoTime) {
         let Some(model) = &self.model else {
             self.allowance = usize::MAX;
             return;
@@ -103,12 +104,12 @@ impl Elastic {
 
         // Only whole packets are handed over, or each small allowance would cost a packet's header.
         let packet_bytes = usize::from(quic.current_mtu()) - PACKET_OVERHEAD_BYTES;
-        let bytes = model.allowance(clock::instant(now_ms));
+        let bytes = model.allowance(clock::instant(now));
         let bytes = bytes.saturating_sub(self.unsent_bytes);
         self.allowance = bytes.checked_next_multiple_of(packet_bytes).unwrap_or(usize::MAX);
 
-        let periods = now_ms.saturating_sub(self.reserve_grew_ms) / RESERVE_MS;
-        self.reserve_grew_ms += periods * RESERVE_MS;
+        let periods = now.ms_since(self.reserve_grew_at) / RESERVE_MS;
+        self.reserve_grew_at += periods * RESERVE_MS;
         self.reserve_bytes = (self.reserve_bytes + periods as usize * RESERVE_BYTES).min(RESERVE_BYTES_MAX);
     }
 
@@ -131,7 +132,7 @@ impl Elastic {
 
     /// Notes that the connection is about to build packets, which may end in another wait than the model's.
     pub(super) fn before_packets(&mut self, now: Instant) {
-        self.resume_ms = None;
+        self.resume_at = None;
         if (self.does_video_wait || self.do_stored_wait)
             && let Some(model) = &mut self.model
         {
@@ -164,15 +165,15 @@ impl Elastic {
     ///
     /// An earlier model could not hold back a download that quinn-proto has taken already. It would see a queue that does
     /// not drain, and stand aside.
-    pub(super) fn renew(&mut self, quic: &Connection, is_in_call: bool, now_ms: u64) -> bool {
+    pub(super) fn renew(&mut self, quic: &Connection, is_in_call: bool, now: MonoTime) -> bool {
         self.unsent_bytes = 0;
         if is_in_call {
-            self.kept_until_ms = now_ms + KEPT_MS;
+            self.kept_until = now + KEPT_MS;
         }
-        if !(self.barred_until_ms..self.kept_until_ms).contains(&now_ms) {
+        if !(self.barred_until..self.kept_until).contains(&now) {
             self.model = None;
         } else if self.model.is_none() {
-            self.model = Some(PathModel::new(quic.min_rtt(), clock::instant(now_ms)));
+            self.model = Some(PathModel::new(quic.min_rtt(), clock::instant(now)));
             self.allowance = 0;
         }
 
@@ -180,13 +181,13 @@ impl Elastic {
             return false;
         }
         let stored_allowance = self.stored_allowance();
-        self.refresh(quic, now_ms);
+        self.refresh(quic, now);
         if self.is_holding()
             && let Some(model) = &self.model
         {
-            // `mono_ms` rounds down, so add one to keep the timer from firing early.
-            let opens_ms = clock::mono_ms(model.resumes_at()).max(now_ms) + 1;
-            self.resume_ms = Some(opens_ms.min(self.reserve_grew_ms + RESERVE_MS));
+            // `mono` rounds down, so add one to keep the timer from firing early.
+            let opens_at = clock::mono(model.resumes_at()).max(now) + 1;
+            self.resume_at = Some(opens_at.min(self.reserve_grew_at + RESERVE_MS));
         }
         self.allowance > 0 || (self.do_stored_wait && self.stored_allowance() > stored_allowance)
     }

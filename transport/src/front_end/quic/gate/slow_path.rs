@@ -1,5 +1,6 @@
 //! Recognises a very slow network path, and caps the congestion window on it.
 
+use drover_common::time::MonoTime;
 use quinn_proto::Connection;
 use std::time::Duration;
 
@@ -36,23 +37,23 @@ const REPAIR_MS: u64 = 2_000;
 #[derive(Default)]
 pub(super) struct SlowPath {
     /// When a packet was last lost while the round-trip time showed a queue on the path.
-    lost_at_ms: Option<u64>,
+    lost_at: Option<MonoTime>,
     /// The time until which the path counts as slow.
-    until_ms: u64,
-    since_ms: u64,
+    until: MonoTime,
+    since: MonoTime,
 }
 
 impl SlowPath {
     /// The cap on the congestion window while the path counts as slow, and `u64::MAX` otherwise.
-    pub(super) fn window_max(&self, quic: &Connection, bytes_per_s: u64, now_ms: u64) -> u64 {
-        if now_ms >= self.until_ms {
+    pub(super) fn window_max(&self, quic: &Connection, bytes_per_s: u64, now: MonoTime) -> u64 {
+        if now >= self.until {
             return u64::MAX;
         }
 
         let round_trip_ms = quic.min_rtt().as_millis() as u64;
         let bytes_with = |extra_ms: u64| bytes_per_s * (round_trip_ms + extra_ms) / 1000;
         let least = bytes_with(SLOW_FLIGHT_MS).clamp(SLOW_FLIGHT_BYTES_MIN, AMPLE_FLIGHT_BYTES);
-        let is_repairing = now_ms < self.since_ms + REPAIR_MS;
+        let is_repairing = now < self.since + REPAIR_MS;
         let extra_ms = if is_repairing {
             SLOW_FLIGHT_MS
         } else {
@@ -71,9 +72,9 @@ impl SlowPath {
         quic: &Connection,
         packets: u64,
         bytes_per_s: u64,
-        now_ms: u64,
+        now: MonoTime,
     ) -> bool {
-        let is_slow = now_ms < self.until_ms;
+        let is_slow = now < self.until;
         if packets == 0 && !is_slow {
             return false;
         }
@@ -85,30 +86,27 @@ impl SlowPath {
         let has_slow_rate = bytes_per_s < SLOW_BYTES_PER_S;
         if is_slow && has_slow_rate {
             // Packets still wait in the path's queue, which would overflow if the cap were lifted.
-            self.until_ms = now_ms + SLOW_FOR_MS;
+            self.until = now + SLOW_FOR_MS;
         }
         if packets == 0 {
             return false;
         }
 
         // A single loss may be random, but two within `OVERFLOW_MS` show that the path's queue has overflowed.
-        let is_repeated = self
-            .lost_at_ms
-            .replace(now_ms)
-            .is_some_and(|at_ms| now_ms < at_ms + OVERFLOW_MS);
+        let is_repeated = self.lost_at.replace(now).is_some_and(|at| now < at + OVERFLOW_MS);
         (packets > 1 || is_repeated) && has_slow_rate
     }
 
     /// Begins or prolongs the time for which the path counts as slow.
-    pub(super) fn cap(&mut self, now_ms: u64) {
-        if now_ms >= self.until_ms {
-            self.since_ms = now_ms;
+    pub(super) fn cap(&mut self, now: MonoTime) {
+        if now >= self.until {
+            self.since = now;
         }
-        self.until_ms = now_ms + SLOW_FOR_MS;
+        self.until = now + SLOW_FOR_MS;
     }
 
     /// Ends the time for which the path counts as slow.
     pub(super) fn lift_cap(&mut self) {
-        self.until_ms = 0;
+        self.until = MonoTime::ZERO;
     }
 }

@@ -2,6 +2,7 @@
 //! cap for slow paths.
 
 use crate::front_end::quic::quinn_internals::controller;
+use drover_common::time::MonoTime;
 use quinn_proto::Connection;
 
 /// How often the congestion controller is told of the video. A change of the path replaces the controller.
@@ -16,15 +17,15 @@ const RUNNING_MS: u64 = 2_000;
 #[derive(Default)]
 pub(super) struct Video {
     /// When a frame was last offered. `None` while the connection carries no video.
-    offered_ms: Option<u64>,
+    offered_at: Option<MonoTime>,
     is_queued: bool,
     /// From this time on, the next frame is reported to the congestion controller.
-    reminder_ms: u64,
+    reminder_at: MonoTime,
 }
 
 impl Video {
     pub(super) fn is_carried(&self) -> bool {
-        self.offered_ms.is_some()
+        self.offered_at.is_some()
     }
 
     /// Whether frames wait to be handed over.
@@ -33,16 +34,16 @@ impl Video {
     }
 
     /// Whether frames are coming now.
-    pub(super) fn is_running(&self, now_ms: u64) -> bool {
-        self.offered_ms.is_some_and(|at_ms| now_ms < at_ms + RUNNING_MS)
+    pub(super) fn is_running(&self, now: MonoTime) -> bool {
+        self.offered_at.is_some_and(|at| now < at + RUNNING_MS)
     }
 
     /// Notes that a frame is to be sent.
-    pub(super) fn offer(&mut self, quic: &Connection, now_ms: u64) {
-        self.offered_ms = Some(now_ms);
+    pub(super) fn offer(&mut self, quic: &Connection, now: MonoTime) {
+        self.offered_at = Some(now);
         self.is_queued = true;
-        if now_ms >= self.reminder_ms {
-            self.reminder_ms = now_ms + REMINDER_MS;
+        if now >= self.reminder_at {
+            self.reminder_at = now + REMINDER_MS;
             controller::set_carries_video(quic, true);
         }
     }
@@ -53,13 +54,9 @@ impl Video {
     }
 
     /// Ends the video when its time has come.
-    pub(super) fn advance(&mut self, quic: &Connection, now_ms: u64) {
-        if !self.is_queued
-            && self
-                .offered_ms
-                .is_some_and(|at_ms| now_ms >= at_ms + ENDED_AFTER_MS)
-        {
-            self.offered_ms = None;
+    pub(super) fn advance(&mut self, quic: &Connection, now: MonoTime) {
+        if !self.is_queued && self.offered_at.is_some_and(|at| now >= at + ENDED_AFTER_MS) {
+            self.offered_at = None;
             controller::set_carries_video(quic, false);
         }
     }

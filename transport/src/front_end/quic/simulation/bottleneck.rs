@@ -198,7 +198,7 @@ impl World {
     /// What the loop does in a turn, and the turns that follow it at once.
     fn send(&mut self, ms: u64) {
         let (QuicConnection { output, quic, .. }, setup) = (&mut *self.pair.connection, &self.setup);
-        let (now_ms, group) = (crate::clock::mono_ms(self.pair.now), StreamNumber(0));
+        let (now_ms, group) = (crate::clock::mono(self.pair.now), StreamNumber(0));
         let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
         let mut messages = Vec::new();
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)

@@ -273,6 +273,7 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use drover_common::time::MonoTime;
 
     /// Whether a connection may wait for its turn after so many messages of about 130 bytes.
     fn may_wait(messages: u32, stream_window: u32, carries_media: bool) -> bool {
@@ -285,7 +286,7 @@ mod tests {
         let (QuicConnection { output, quic, .. }, outbox) = (&mut *pair.connection, &mut Outbox::default());
         output.features = Features::ALL;
         if carries_media {
-            output.carry_media(quic, 0);
+            output.carry_media(quic, MonoTime::ZERO);
             pair.step(&mut Script(&[]));
         }
         let QuicConnection { output, quic, .. } = &mut *pair.connection;

@@ -116,7 +116,7 @@ impl World {
     /// What the shard loop does in a turn, and in the turns that follow it at once.
     fn serve(&mut self) {
         let now = self.pair.now;
-        let now_ms = crate::clock::mono_ms(now);
+        let now_ms = crate::clock::mono(now);
         let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
         quic.handle_timeout(now);
         if let Some(stamp) = self.speech {

@@ -2,6 +2,7 @@
 
 use super::super::tuning::{Congestion, Recovery};
 use super::*;
+use drover_common::time::MonoTime;
 use quinn_proto::Dir;
 
 fn start(tls: &rustls::ServerConfig, drops: impl FnMut(&Transmit) -> bool + 'static) -> Pair {
@@ -115,7 +116,7 @@ fn the_rfcs_recovery_has_none_of_the_other_departures() {
         let probes_mtu_coarsely = pair.connection.quic.stats().path.sent_plpmtud_probes <= 2;
 
         let QuicConnection { output, quic, .. } = &mut *pair.connection;
-        output.carry_media(quic, 0);
+        output.carry_media(quic, MonoTime::ZERO);
         let caps_slow_path = output.gate.as_ref().unwrap().caps_slow_path();
 
         assert_eq!(
