@@ -504,6 +504,7 @@ fn handoff_key(text: &str) -> Result<HandoffKey, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn numbers_are_unsigned_decimal() {
@@ -659,11 +660,9 @@ mod tests {
             "scylla://a:9042,b,10.0.0.3:9042/weald_1",
             "scylla://[::1]:9042/w",
         ] {
-            assert!(
-                matches!(
-                    Kind::Database.parse(cluster),
-                    Ok(Value::Database(Database::Scylla(..)))
-                ),
+            assert_matches!(
+                Kind::Database.parse(cluster),
+                Ok(Value::Database(Database::Scylla(..))),
                 "{cluster}"
             );
         }

@@ -104,12 +104,13 @@ fn text(value: &Value) -> String {
 mod tests {
     use super::*;
     use crate::config::table::Shown;
+    use std::assert_matches;
 
     #[test]
     fn every_stricter_value_is_one_of_its_setting_and_no_secret_is_compared() {
         for compared in &COMPARED {
             for (key, stricter) in compared.rules {
-                assert!(matches!(key.kind.parse(stricter), Ok(Value::Word(word)) if word == *stricter));
+                assert_matches!(key.kind.parse(stricter), Ok(Value::Word(word)) if word == *stricter);
             }
             assert!(compared.limits.iter().all(|key| key.shown == Shown::Plain));
         }

@@ -10,6 +10,7 @@ use drover_test_support::wait::until;
 use drover_wire::weald::blob::Request;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
+use std::assert_matches;
 use std::time::Duration;
 
 fn versioned(refusal: Option<(u16, &'static str)>) -> Double {
@@ -196,7 +197,7 @@ async fn a_slow_copy_holds_up_no_send() {
         let answer = next().await;
         assert_eq!(matches!(answer.frame(), Ok(Frame::Blob { .. })), !is_refused);
         let answer = next().await;
-        assert!(matches!(answer.frame(), Ok(Frame::SendAck { .. })));
+        assert_matches!(answer.frame(), Ok(Frame::SendAck { .. }));
     }
     let early = member.get_url(hash).await;
     assert_eq!(http("GET", &early, "", b"").body, "data");

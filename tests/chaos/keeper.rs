@@ -7,6 +7,7 @@ use drover_client::wire::retention::{Control, Policy};
 use drover_client::{Connection, Identity, retention};
 use drover_test_support::relay::Relay;
 use ed25519_dalek::SigningKey;
+use std::assert_matches;
 
 pub(crate) struct Keeper {
     connection: Connection,
@@ -68,8 +69,7 @@ impl Keeper {
             .await
             .unwrap();
         let expected = ledger.keep_newest();
-        assert!(
-            matches!(answer, Response::Ran { deleted, kept: 0, .. } if deleted == expected),
+        assert_matches!(answer, Response::Ran { deleted, kept: 0, .. } if deleted == expected,
             "{answer:?}, {expected} were acknowledged"
         );
     }

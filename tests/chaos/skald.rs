@@ -7,6 +7,7 @@ use drover_test_support::faults::Faults;
 use drover_test_support::mount::Mounted;
 use drover_test_support::relay::Relay;
 use drover_test_support::wait::{eventually, soon, until};
+use std::assert_matches;
 
 #[tokio::test]
 async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
@@ -23,14 +24,14 @@ async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
     faults.begin("write ENOSPC in /store/");
     agent.send(&message).await.unwrap();
     let reply = agent.presence().await;
-    assert!(
-        matches!(reply, Err(Error::Connection(Closed { code: Some(1011) }))),
+    assert_matches!(
+        reply,
+        Err(Error::Connection(Closed { code: Some(1011) })),
         "{reply:?}"
     );
     assert_eq!(agent.received().next(), None);
     let refused = Agent::connect(&at, &Keys::generate()).await.err();
-    assert!(
-        matches!(&refused, Some(Error::Refused(code)) if code == "bad_request"),
+    assert_matches!(&refused, Some(Error::Refused(code)) if code == "bad_request",
         "{refused:?}"
     );
 

@@ -13,6 +13,7 @@ use drover_wire::id::GroupId;
 use drover_wire::weald::error::Class;
 use drover_wire::weald::frame::{Frame, Wake};
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -64,7 +65,7 @@ impl From<skald::Error> for Temporary {
 
 impl From<trueseal::Error> for Temporary {
     fn from(error: trueseal::Error) -> Self {
-        assert!(matches!(error, trueseal::Error::Io(_)), "{error}");
+        assert_matches!(error, trueseal::Error::Io(_), "{error}");
         Self(error.to_string())
     }
 }

@@ -16,6 +16,7 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::net::Ipv4Addr;
 
 /// One cluster serves all these checks, because a keyspace is slow to create.
@@ -171,8 +172,8 @@ async fn live_call_and_media_frames_reach_everybody(nodes: &[Target; 3], team: &
                 soon(listener.recv()).await.unwrap(),
                 soon(listener.recv()).await.unwrap(),
             );
-            assert!(matches!(live.frame(), Ok(Frame::Live { ct: b"typing", .. })));
-            assert!(matches!(signal.frame(), Ok(Frame::Call { kind: heard, .. }) if heard == kind));
+            assert_matches!(live.frame(), Ok(Frame::Live { ct: b"typing", .. }));
+            assert_matches!(signal.frame(), Ok(Frame::Call { kind: heard, .. }) if heard == kind);
         }
     }
     for (from, (seq, bytes)) in (0..3).flat_map(|from| [(from, (0, 80)), (from, (1, 1500))]) {

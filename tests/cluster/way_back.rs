@@ -12,6 +12,7 @@ use drover_wire::weald::drop::{Request, Response};
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::retention::{Control, Policy};
 use ed25519_dalek::SigningKey;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -232,7 +233,7 @@ impl Tenant {
         };
         let answer =
             retention::drop_before(&mut self.session(node).await, &request.signed(&self.key())).await;
-        assert!(matches!(answer, Ok(Response::Ran { .. })), "{answer:?}");
+        assert_matches!(answer, Ok(Response::Ran { .. }), "{answer:?}");
 
         self.checkpoints += 1;
         self.ids_by_seq.retain(|_, id| !dropped.contains(id));

@@ -13,6 +13,7 @@ use drover_test_support::wait::until;
 use drover_vectors::script::Script;
 use drover_vectors::{ANSWER_TIMEOUT, Form, Invite, Mode, Options, Report, Target, Verdict, conform};
 use serde_json::Value as Json;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -508,8 +509,9 @@ async fn a_relay_broken_in_any_of_ten_ways_is_noticed() {
     for (number, (sabotage, rule)) in ways.iter().copied().enumerate() {
         let report = through(&relay, &format!("w{number}.example"), sabotage, &[rule]).await;
         let line = report.lines.iter().find(|line| line.rule == rule).unwrap();
-        assert!(
-            matches!(line.verdict, Verdict::Failed(_)),
+        assert_matches!(
+            line.verdict,
+            Verdict::Failed(_),
             "{sabotage:?} was not noticed by {rule}"
         );
         assert!(report.failures(Mode::Lenient).count() > 0, "{sabotage:?}");

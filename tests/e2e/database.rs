@@ -8,6 +8,7 @@ use drover_client::wire::frame::Frame;
 use drover_client::{Connection, Hello, SealedEnvelope};
 use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program, settings, test_database};
 use drover_test_support::wait::until;
+use std::assert_matches;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -198,13 +199,13 @@ async fn one_node_an_outage_is_backpressure_and_ends_without_a_restart() {
         .await
         .unwrap();
     let answer = connection.recv().await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         answer.frame(),
         Ok(Frame::Error {
             code: Code::Backpressure,
             ..
         })
-    ));
+    );
     cassandra("revive");
     println!("ready {:?} after the database", await_readiness(&relay, "200"));
     assert_eq!(connection.send_envelope(&envelope).await.unwrap().seq, 1);

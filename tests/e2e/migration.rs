@@ -6,6 +6,7 @@ use drover_client::{Client, Connection, Dialer, Endpoint, Hello, SealedEnvelope,
 use drover_test_support::proxy::Proxy;
 use drover_test_support::relay::{Relay, free_address};
 use drover_test_support::wait::soon;
+use std::assert_matches;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -128,8 +129,7 @@ async fn assert_heard(speaker: &mut Call, listener: &mut Call, seq: u64) {
         heard = soon(listener.next()) => heard.unwrap(),
         event = speaker.next() => panic!("{event:?}"),
     };
-    assert!(
-        matches!(heard, CallEvent::Media { seq: got, .. } if got == seq),
+    assert_matches!(heard, CallEvent::Media { seq: got, .. } if got == seq,
         "{heard:?}"
     );
 }
@@ -200,10 +200,7 @@ async fn a_client_whose_migration_is_not_answered_connects_again_before_it_times
     network.send_modify(|network| network.second = Some(Carries::OnlyNewConnections));
     client.dialer().network_changed();
     let status = soon(client.status_changed()).await;
-    assert!(
-        matches!(status, Status::Connecting | Status::Online(_)),
-        "{status:?}"
-    );
+    assert_matches!(status, Status::Connecting | Status::Online(_), "{status:?}");
 
     let envelope = SealedEnvelope::new(workspace.root(), 0, &b"ciphertext"[..]).unwrap();
     soon(client.send(envelope)).await.unwrap();

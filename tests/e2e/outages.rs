@@ -6,6 +6,7 @@ use drover_client::{Connection, Endpoint, Hello, RelayUrl};
 use drover_test_support::proxy::{NEVER, Proxy};
 use drover_test_support::relay::Relay;
 use drover_test_support::wait::soon;
+use std::assert_matches;
 use std::time::Duration;
 
 /// The speaker never receives and the listener never sends, so each has to notice the outage in its own way.
@@ -39,6 +40,6 @@ async fn a_speaker_and_a_listener_go_on_over_new_connections() {
         }
     });
     let heard = soon(listener.next()).await.unwrap();
-    assert!(matches!(heard, CallEvent::Media { seq: 1.., .. }), "{heard:?}");
+    assert_matches!(heard, CallEvent::Media { seq: 1.., .. }, "{heard:?}");
     speech.abort();
 }

@@ -20,6 +20,7 @@ use drover_client::{
 use drover_test_support::relay::Relay;
 use drover_test_support::wait::{Wait, soon};
 use ed25519_dalek::SigningKey;
+use std::assert_matches;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -242,8 +243,7 @@ async fn a_call_through_sockets() {
         ];
         for kind in [call::OFFER, call::ANSWER, call::ANSWER] {
             let heard = listener.recv().await.unwrap();
-            assert!(
-                matches!(heard.frame().unwrap(), Frame::Call { kind: k, body: b"sealed", .. } if k == kind)
+            assert_matches!(heard.frame().unwrap(), Frame::Call { kind: k, body: b"sealed", .. } if k == kind
             );
         }
         for from in 0..3 {
@@ -269,10 +269,7 @@ async fn a_call_through_sockets() {
         third.leave(b"").await.unwrap().close().await;
         for _ in 0..2 {
             let heard = listener.recv().await.unwrap();
-            assert!(matches!(
-                heard.frame().unwrap(),
-                Frame::Call { kind: call::BYE, .. }
-            ));
+            assert_matches!(heard.frame().unwrap(), Frame::Call { kind: call::BYE, .. });
         }
         let mut stranger = session(&relay, &founder, root).await;
         let frame = Frame::Media {

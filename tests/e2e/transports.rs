@@ -11,6 +11,7 @@ use drover_test_support::relay::{Relay, program};
 use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::soon;
 use rustix::process::{Pid, Signal, kill_process_group};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -123,10 +124,7 @@ async fn a_full_relay_is_the_same_error_as_over_websocket() {
     let relay = Relay::start(&[QUIC[0], QUIC[1], ("WEALD_RELAY_MAX_CONNECTIONS", "1")]);
     let _first = open_quic(&relay).await.unwrap();
     let refused = open_quic(&relay).await.err().unwrap();
-    assert!(
-        matches!(refused, Error::Unavailable { status: 503, .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, Error::Unavailable { status: 503, .. }, "{refused}");
 }
 
 #[tokio::test]
@@ -155,7 +153,7 @@ async fn a_call_carries_frames_that_fit_a_datagram_and_frames_that_do_not() {
     for size in [160, 1500] {
         speaker.send([0; 4], size as u64, &vec![7; size]).await.unwrap();
         let event = soon(listener.next()).await;
-        assert!(matches!(event, Ok(CallEvent::Media { ct, .. }) if ct == vec![7; size]));
+        assert_matches!(event, Ok(CallEvent::Media { ct, .. }) if ct == vec![7; size]);
     }
 }
 

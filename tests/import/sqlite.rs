@@ -8,6 +8,7 @@ use drover_test_support::relay::{Relay, free_address, program};
 use drover_wire::hex::encode as hex;
 use drover_wire::skald::NamespaceId;
 use rusqlite::Connection;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
@@ -134,8 +135,7 @@ async fn skalds_pairings_and_queues_are_kept_and_half_a_commit_is_not() {
     let mut phone = Client::connect(&at, &keys(2), namespace, &device).await.unwrap();
     for expected in [&[][..], &[5]] {
         let event = phone.next().await.unwrap();
-        assert!(
-            matches!(&event, Event::Message(it) if it.ciphertext == expected && it.peer == keys(1).public()),
+        assert_matches!(&event, Event::Message(it) if it.ciphertext == expected && it.peer == keys(1).public(),
             "{event:?}"
         );
     }

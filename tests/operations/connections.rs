@@ -7,6 +7,7 @@ use drover_client::wire::frame::Frame;
 use drover_client::{Connection, Dialer, Endpoint, Hello, Transport};
 use drover_test_support::relay::Relay;
 use serde_json::{Value, json};
+use std::assert_matches;
 
 fn list(relay: &Relay, query: &str) -> Value {
     ask(relay, READ_TOKEN, &format!("GET /connections?{query}"), "").json()
@@ -101,13 +102,13 @@ async fn the_flooding_and_the_stalled_connection_are_found_and_closed() {
     }
     assert_eq!(list(&relay, "")["total"], 2);
     let last = flooder.recv().await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         last.frame().unwrap(),
         Frame::Error {
             code: Code::Failover,
             ..
         }
-    ));
+    );
     eventually(async || stalled.recv().await.err()).await;
     bystander.send_envelope(&envelope(group, 8)).await.unwrap();
 }

@@ -14,6 +14,7 @@ use drover_storage::embedded::Embedded;
 use drover_test_features::http::{self, Answer};
 use drover_test_features::runs::usual_or_long;
 use drover_test_features::wait::Wait;
+use std::assert_matches;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -142,7 +143,7 @@ fn closed(client: &mut Client) -> Option<CloseCode> {
         Message::Close(close) => close.map(|close| close.code),
         other => panic!("{other:?}"),
     };
-    assert!(matches!(client.read(), Err(tungstenite::Error::ConnectionClosed)));
+    assert_matches!(client.read(), Err(tungstenite::Error::ConnectionClosed));
     code
 }
 
@@ -203,7 +204,7 @@ fn a_client_that_closes_gets_its_code_back() {
     };
     client.close(Some(frame.clone())).unwrap();
     assert_eq!(client.read().unwrap(), Message::Close(Some(frame)));
-    assert!(matches!(client.read(), Err(tungstenite::Error::ConnectionClosed)));
+    assert_matches!(client.read(), Err(tungstenite::Error::ConnectionClosed));
     served.until(|m| m.sockets == 0);
 }
 

@@ -10,6 +10,7 @@ use drover_test_features::wait::Wait;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, Snapshot};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
+use std::assert_matches;
 use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -77,10 +78,10 @@ impl Served {
         match Answer::read(stream) {
             Ok(answer) => answer.status == 200,
             Err(error) => {
-                assert!(matches!(
+                assert_matches!(
                     error.kind(),
                     ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof
-                ));
+                );
                 false
             }
         }

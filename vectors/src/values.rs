@@ -483,6 +483,7 @@ pub fn code_hash(code: &[u8], token: &[u8]) -> Result<Vec<u8>, Bad> {
 mod tests {
     use super::*;
     use serde_json::json;
+    use std::assert_matches;
 
     #[test]
     fn expressions_values_and_patterns() {
@@ -507,7 +508,7 @@ mod tests {
             assert!(scope.bytes(wrong).is_err(), "{wrong}");
         }
         let list = scope.item(&json!({"count": 3, "of": "u64($i)"})).unwrap();
-        assert!(matches!(&list, Item::Array(items) if items.len() == 3));
+        assert_matches!(&list, Item::Array(items) if items.len() == 3);
         assert_eq!(
             scope.item(&json!({"u64": "18446744073709551615"})).unwrap(),
             Item::Uint(u64::MAX)

@@ -7,6 +7,7 @@ use drover_storage::archive::{Source, dump};
 use drover_storage::contract::{Subject, realm, wait};
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{Generation, Partition, Store, StoreError};
+use std::assert_matches;
 use std::sync::Arc;
 
 fn put(store: &Scylla, name: &str) -> Result<Outcome, StoreError> {
@@ -130,8 +131,7 @@ fn a_start_waits_for_the_schema_to_spread_but_names_a_missing_permission() {
     open_despite(INVALID, "table meta does not exist").unwrap();
     open_despite(INVALID, "unconfigured table meta").unwrap();
     let denied = open_despite(UNAUTHORIZED, "User relay has no SELECT permission");
-    assert!(
-        matches!(&denied, Err(ConnectError::Unusable(why)) if why.contains("no SELECT permission")),
+    assert_matches!(&denied, Err(ConnectError::Unusable(why)) if why.contains("no SELECT permission"),
         "{denied:?}"
     );
 }

@@ -10,6 +10,7 @@ use drover_storage::formats::{Formats, Introduced};
 use drover_storage::stream::Part;
 use drover_storage::{Health, Partition, RealmId, Store, StoreError};
 use drover_test_features::wait::until;
+use std::assert_matches;
 
 fn secrets(list: &'static str) -> impl FnOnce(&mut NodeOptions) {
     |options| options.require("THE_SECRET", list.split(','))
@@ -56,13 +57,10 @@ fn nodes_that_start_together_share_by_weight_and_refuse_those_that_differ() {
 
     let refusal = |adjust: &dyn Fn(&mut NodeOptions)| cluster.try_start(4, adjust).err().unwrap();
     let other = refusal(&|options| secrets("other")(options));
-    assert!(matches!(other, ConnectError::Unusable(text) if text.starts_with("THE_SECRET differs")));
+    assert_matches!(other, ConnectError::Unusable(text) if text.starts_with("THE_SECRET differs"));
     let twin = refusal(&|options| options.address = Some(([127, 0, 0, 1], 1).into()));
-    assert!(matches!(twin, ConnectError::Unusable(text) if text.contains("advertises")));
-    assert!(matches!(
-        refusal(&|options| options.address = None),
-        ConnectError::InUse
-    ));
+    assert_matches!(twin, ConnectError::Unusable(text) if text.contains("advertises"));
+    assert_matches!(refusal(&|options| options.address = None), ConnectError::InUse);
     assert!(matches!(
         Scylla::open(cluster.keyspace.0.clone()),
         Err(ConnectError::InUse)

@@ -8,6 +8,7 @@ use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wa
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Write};
 use drover_storage::{Generation, Partition, Store};
 use drover_test_features::wait::until;
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 /// The tables and columns of schema 2.
@@ -115,7 +116,7 @@ fn an_old_keyspace_can_be_read_and_is_upgraded_whole_once_its_relay_has_stopped(
                 "UPDATE $.meta SET beat = {beat} WHERE id = 0 IF holder = 7"
             )) && refused.is_finished()
         });
-        assert!(matches!(refused.join().unwrap(), Some(ConnectError::InUse)));
+        assert_matches!(refused.join().unwrap(), Some(ConnectError::InUse));
     });
     assert!(additions(keyspace).is_empty());
     assert!(keyspace.execute("UPDATE $.meta SET holder = null WHERE id = 0 IF holder = 7"));

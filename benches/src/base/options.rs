@@ -452,6 +452,7 @@ pub(crate) mod tests {
     use crate::base::error::Error;
     use crate::scenario::table::check;
     use clap::{CommandFactory, Parser};
+    use std::assert_matches;
 
     #[derive(Debug, Parser)]
     struct Cli {
@@ -535,7 +536,7 @@ pub(crate) mod tests {
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/{name} --workspaces 1,2",
         ] {
             let args = parse(wrong).expect(wrong);
-            assert!(matches!(check(&args), Err(Error::Usage(_))), "{wrong}");
+            assert_matches!(check(&args), Err(Error::Usage(_)), "{wrong}");
         }
         for right in [
             "media --spawn --until-p99 2 --transports ws --drivers epoll,uring",
@@ -556,7 +557,7 @@ pub(crate) mod tests {
             format!("--vary trace=other,{trace}"),
         ] {
             let args = parse(&format!("media --spawn {option} --csv {trace}")).expect("arguments");
-            assert!(matches!(args.check_outputs(), Err(Error::Usage(_))), "{option}");
+            assert_matches!(args.check_outputs(), Err(Error::Usage(_)), "{option}");
         }
     }
 

@@ -218,6 +218,7 @@ pub(crate) fn forecast(args: &Options, variants: usize, windows: usize) -> Strin
 mod tests {
     use super::*;
     use crate::base::options::tests::parse;
+    use std::assert_matches;
 
     #[test]
     fn several_options_multiply_and_each_value_reaches_the_link_or_the_relay() {
@@ -300,7 +301,7 @@ mod tests {
             .join(" ");
         for wrong in ["--vary A=1 --vary A=2", "--vary A", "--vary =1", &many] {
             let args = parse(&format!("media --spawn {wrong}")).expect("arguments");
-            assert!(matches!(combinations(&args), Err(Error::Usage(_))), "{wrong}");
+            assert_matches!(combinations(&args), Err(Error::Usage(_)), "{wrong}");
         }
     }
 }

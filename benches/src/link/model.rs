@@ -210,6 +210,7 @@ mod tests {
     use super::super::shape::tests::{parse, with_trace};
     use super::*;
     use drover_test_features::runs::usual_or_long;
+    use std::assert_matches;
 
     impl Model {
         /// When a packet without ECN arrives.
@@ -528,7 +529,7 @@ mod tests {
         // Fifteen drops bring the wait down to 4 ms. Marks shorten no queue unless the sender reacts.
         assert_eq!(run("aqm=codel", false), (15, 0));
         assert_eq!(run("aqm=codel,ecn=off", true), (15, 0));
-        assert!(matches!(run("aqm=codel", true), (0, 100..=110)));
+        assert_matches!(run("aqm=codel", true), (0, 100..=110));
     }
 
     #[test]

@@ -58,6 +58,7 @@ impl LastRead {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
     use std::task::Poll;
 
     /// An answer that takes five timeouts, with a read of so many bytes in each.
@@ -73,6 +74,6 @@ mod tests {
     #[tokio::test]
     async fn parts_of_a_message_extend_the_wait_and_pings_do_not() {
         assert!(trickle(1400).await.is_ok());
-        assert!(matches!(trickle(2).await, Err(Error::Timeout)));
+        assert_matches!(trickle(2).await, Err(Error::Timeout));
     }
 }

@@ -241,10 +241,11 @@ impl ServerCertVerifier for PinnedCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn text_without_a_certificate_is_refused() {
-        assert!(matches!(Tls::ca_pem(b"nothing here"), Err(Error::Tls(_))));
+        assert_matches!(Tls::ca_pem(b"nothing here"), Err(Error::Tls(_)));
         assert!(Tls::dangerous_dev_fingerprint([0; 32]).is_ok());
     }
 }

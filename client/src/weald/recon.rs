@@ -181,6 +181,7 @@ fn encode(ranges: &[Range]) -> Vec<u8> {
 mod tests {
     use super::*;
     use drover_wire::weald::recon::OPEN_END;
+    use std::assert_matches;
     use std::collections::BTreeSet;
 
     fn id(n: u64) -> Hash {
@@ -310,7 +311,7 @@ mod tests {
             panic!("offers first")
         };
         assert_eq!(hashes.len(), 2);
-        assert!(matches!(reconciler.offered(&mine), Next::Round(_)));
+        assert_matches!(reconciler.offered(&mine), Next::Round(_));
         assert_eq!(reconciler.answered(&mine, nothing()), Next::Done);
     }
 }

@@ -13,6 +13,7 @@ use drover_client::wire::retention::{Control, Destruction, Manifest, Policy, Res
 use drover_client::wire::wrap::Wrap;
 use drover_client::{Client, Connection, Error, Exchange, Hello, Identity, invites, retention};
 use ed25519_dalek::SigningKey;
+use std::assert_matches;
 
 const GROUP: GroupId = GroupId([0x77; 32]);
 
@@ -57,12 +58,12 @@ async fn keys_and_wraps(exchange: &mut impl Exchange) {
     );
     for count in [0, 9] {
         let refused = fetch_key_packages(exchange, device, count).await;
-        assert!(matches!(refused, Err(Error::Invalid(_))));
+        assert_matches!(refused, Err(Error::Invalid(_)));
     }
     let long = publish_key_packages(exchange, &[vec![0; 131_073]]).await;
-    assert!(matches!(long, Err(Error::Invalid(_))));
+    assert_matches!(long, Err(Error::Invalid(_)));
     let many = publish_key_packages(exchange, &vec![vec![0; 131_072]; 9]).await;
-    assert!(matches!(many, Err(Error::Invalid(_))));
+    assert_matches!(many, Err(Error::Invalid(_)));
 
     let mut wrap = Wrap {
         group: GROUP,
@@ -78,10 +79,7 @@ async fn keys_and_wraps(exchange: &mut impl Exchange) {
     wrap.epoch = 5;
     assert_eq!(store_wrap(exchange, &wrap).await.unwrap(), WrapStored::Now);
     wrap.ct = b"";
-    assert!(matches!(
-        store_wrap(exchange, &wrap).await,
-        Err(Error::Invalid(_))
-    ));
+    assert_matches!(store_wrap(exchange, &wrap).await, Err(Error::Invalid(_)));
 }
 
 async fn chain_and_compaction(exchange: &mut impl Exchange) {
@@ -199,7 +197,7 @@ async fn refresh(exchange: &mut impl Exchange, relay: &FakeRelay) {
     assert_eq!(relay.lock().services.refreshed, [b"sealed"]);
     bundle.ct = Bytes::new();
     let empty = invites::refresh_bundle(exchange, Token([1; 16]), &bundle).await;
-    assert!(matches!(empty, Err(Error::Invalid(_))));
+    assert_matches!(empty, Err(Error::Invalid(_)));
 }
 
 #[tokio::test]
@@ -241,5 +239,5 @@ async fn a_relay_that_acknowledges_something_else_is_caught() {
     }
     .signed(&key);
     let answer = retention::publish_control(&mut connection(&relay).await, &control).await;
-    assert!(matches!(answer, Err(Error::Protocol(_))));
+    assert_matches!(answer, Err(Error::Protocol(_)));
 }

@@ -1,6 +1,7 @@
 //! The client over real sockets, against a relay in memory with faults.
 
 use drover_test_features::wait::Wait;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,10 +47,10 @@ async fn what_one_sends_the_other_gets() {
     let ((alice, _), (bob, _)) = (client(&relay), client(&relay));
     let mut events = bob.subscribe(G, Cursor::Stored).await.unwrap();
     until_caught_up(&mut events).await;
-    assert!(matches!(
+    assert_matches!(
         bob.subscribe(G, Cursor::Stored).await,
         Err(Error::AlreadySubscribed)
-    ));
+    );
     let ack = alice.send(envelope(1)).await.unwrap();
     assert_eq!(
         next(&mut events).await,
@@ -175,7 +176,7 @@ async fn a_revoked_device_stops_and_says_why() {
         }
     };
     assert_eq!(why.code(), Some(Code::WriterNotInAccessSet));
-    assert!(matches!(alice.status(), Status::Stopped(Some(_))));
+    assert_matches!(alice.status(), Status::Stopped(Some(_)));
     assert_eq!(
         alice.send(envelope(1)).await.unwrap_err().code(),
         Some(Code::WriterNotInAccessSet)
@@ -188,9 +189,9 @@ async fn a_closed_client_answers_everyone() {
     let (alice, _) = client(&relay);
     let mut events = alice.subscribe(G, Cursor::Stored).await.unwrap();
     alice.close().await;
-    assert!(matches!(alice.send(envelope(1)).await, Err(Error::Stopped(None))));
+    assert_matches!(alice.send(envelope(1)).await, Err(Error::Stopped(None)));
     while events.next().await.is_ok() {}
-    assert!(matches!(alice.status(), Status::Stopped(None)));
+    assert_matches!(alice.status(), Status::Stopped(None));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,10 +233,10 @@ async fn a_relay_below_the_floor_is_left_for_good() {
     relay.lock().advertise_version = 0;
     let (alice, _) = client(&relay);
     assert_eq!(alice.online().await.unwrap_err().refusal(), None);
-    assert!(matches!(
+    assert_matches!(
         alice.status(),
         Status::Stopped(Some(Error::BelowClientFloor { .. }))
-    ));
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,12 +255,12 @@ async fn a_relay_that_takes_plaintext_is_left_when_encryption_is_demanded() {
         ..Hello::groups([G])
     };
     let identity = Identity::generate();
-    assert!(matches!(
+    assert_matches!(
         Connection::connect(&relay.endpoint(), &identity, &hello)
             .await
             .err(),
         Some(Error::PlaintextAllowed)
-    ));
+    );
     relay.lock().min_enc = 1;
     let connection = Connection::connect(&relay.endpoint(), &identity, &hello)
         .await
@@ -319,7 +320,7 @@ async fn a_workspace_is_founded_and_its_set_chain_continued() {
     assert!(mine.admits(&second.public()) && mine.admits(&recovery.public()));
     assert_eq!(relay.lock().model.head.as_ref(), Some(mine.head()));
     let again = founding.found(&founder, &recovery.public()).await;
-    assert!(matches!(again, Err(Error::SetConflict { version: 0, .. })));
+    assert_matches!(again, Err(Error::SetConflict { version: 0, .. }));
 
     // Two authorizers' sets race; the loser learns the head, adopts it and goes on.
     let mut theirs = mine.clone();
@@ -336,7 +337,7 @@ async fn a_workspace_is_founded_and_its_set_chain_continued() {
     );
     let late = theirs.draft().sign(&founder).unwrap();
     let error = theirs.publish(&mut connection, late).await.unwrap_err();
-    assert!(matches!(error, Error::SetConflict { version: 1, digest } if digest == mine.digest()));
+    assert_matches!(error, Error::SetConflict { version: 1, digest } if digest == mine.digest());
     theirs.adopt(&set.encode()).unwrap();
     // The answer to a publication was lost: repeating it is no conflict.
     let next = theirs.draft().sign(&second).unwrap();

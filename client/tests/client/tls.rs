@@ -1,5 +1,6 @@
 //! `wss`: which certificates are accepted.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use drover_client::{Connection, Endpoint, Error, Tls};
@@ -169,7 +170,7 @@ async fn a_pinned_certificate_is_accepted_and_no_other() {
     let refused = open(&server, Some(Tls::dangerous_dev_fingerprint(sha256).unwrap()))
         .await
         .unwrap_err();
-    assert!(matches!(refused, Error::Tls(_)), "{refused}");
+    assert_matches!(refused, Error::Tls(_), "{refused}");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::{EntryHash, Hash, PublicKey};
 use drover_wire::weald::access::{AccessSet, LIST_MAX, Quorum, quorum_message, sign};
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 
 /// Writes a grant as a redeemed invite would, with this expiry and optionally a reason why it is void.
 pub fn give_grant(w: &mut World, ws: &Workspace, device: &Device, expires_ms: u64, voided: Option<u8>) {
@@ -151,10 +152,10 @@ fn only_the_seats_device_founds() {
     assert!(w.report(&minted.realm).unwrap().unredeemed.is_some());
     // The seat is free again; a founder whose reservation is live still can.
     let c = w.open();
-    assert!(matches!(
+    assert_matches!(
         w.reserve(c, &minted, &minted.code.clone(), [2; 16], &founder),
         Got::Join(_)
-    ));
+    );
     w.auth(c, &founder, &[group(1)]);
     assert_eq!(w.publish(c, &good), Got::Access(good.digest().0.to_vec()));
     let report = w.report(&minted.realm).unwrap();
@@ -734,12 +735,12 @@ fn lapsed_grant_ends_its_socket() {
 fn access_budget_is_thirty() {
     let (mut w, _, admin) = founded_with(&[]);
     for _ in 0..30 {
-        assert!(matches!(w.ask1(admin, access(&[])), Got::Access(_)));
+        assert_matches!(w.ask1(admin, access(&[])), Got::Access(_));
     }
     assert_eq!(w.ask1(admin, access(&[])), limited(Code::RateLimited, 60, 30));
     assert_eq!(w.stored(admin, group(1), b"x"), 1);
     w.set_wall(EPOCH + 60_000);
-    assert!(matches!(w.ask1(admin, access(&[])), Got::Access(_)));
+    assert_matches!(w.ask1(admin, access(&[])), Got::Access(_));
 }
 
 /// In read-only mode a publication is refused, the query is answered, and AUTH_ACK reports write mode 1.
@@ -749,7 +750,7 @@ fn read_only_refuses_publications() {
     w.restart_with(|c| c.read_only = true);
     let c = w.open();
     let got = only(w.auth(c, &ws.founder, &[group(1)]));
-    assert!(matches!(got, Got::AuthAck { write_mode: 1, .. }));
+    assert_matches!(got, Got::AuthAck { write_mode: 1, .. });
     assert_eq!(
         w.publish(c, &ws.next().by(&ws.founder)),
         refused(Code::ServiceReadOnly)

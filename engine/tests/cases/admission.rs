@@ -7,6 +7,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::Hash;
 use drover_wire::weald::access::sign;
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 
 /// Anybody can sign for a key of small order, so it proves nothing even if the access set lists it.
 #[test]
@@ -49,10 +50,7 @@ fn challenge_belongs_to_one_connection() {
     assert_ne!(ca, cb);
     let got = w.ask(b, ws.founder.auth(&ca));
     assert!(refused_and_closed(&mut w, b, got));
-    assert!(matches!(
-        w.ask(a, ws.founder.auth(&ca))[..],
-        [Got::AuthAck { .. }]
-    ));
+    assert_matches!(w.ask(a, ws.founder.auth(&ca))[..], [Got::AuthAck { .. }]);
 }
 
 /// The signature is over the challenge bytes and nothing else.
@@ -102,10 +100,7 @@ fn an_unknown_device_is_refused_and_closed() {
     let minted = w.mint("ws:half");
     let c = w.open();
     w.reserve(c, &minted, &minted.code.clone(), [1; 16], &founder);
-    assert!(matches!(
-        w.auth(c, &founder, &[group(7)])[..],
-        [Got::AuthAck { .. }]
-    ));
+    assert_matches!(w.auth(c, &founder, &[group(7)])[..], [Got::AuthAck { .. }]);
     // The genesis commit fails after its groups were claimed: rows without a set.
     let salt = w.state(c).salt;
     let set = Draft::genesis(&salt, &[&founder], &[&Device::new(2)], &[]).by(&founder);
@@ -171,10 +166,7 @@ fn only_members_create_groups() {
     let provisional = Device::new(5);
     let c = w.open();
     w.reserve(c, &minted, &minted.code.clone(), [1; 16], &provisional);
-    assert!(matches!(
-        w.auth(c, &provisional, &[group(20)])[..],
-        [Got::AuthAck { .. }]
-    ));
+    assert_matches!(w.auth(c, &provisional, &[group(20)])[..], [Got::AuthAck { .. }]);
     assert_eq!(w.ask1(c, send(group(20), b"x")), refused(Code::GroupUnknown));
     let c = w.open();
     w.auth(c, &Device::new(66), &[group(1), group(21)]);
@@ -253,9 +245,9 @@ fn removal_between_the_two_reads_is_seen() {
         w.hold_letters = false;
         let got = w.got(c);
         match step {
-            9 => assert!(matches!(got[..], [Got::AuthAck { .. }])),
+            9 => assert_matches!(got[..], [Got::AuthAck { .. }]),
             3 => {
-                assert!(matches!(got[..], [Got::AuthAck { .. }]));
+                assert_matches!(got[..], [Got::AuthAck { .. }]);
                 assert_eq!(w.closed(c), Some((CloseHow::Evict, CloseReason::Evicted)));
             }
             _ => assert_eq!(got, [refused(Code::WriterNotInAccessSet)], "step {step}"),
@@ -333,14 +325,15 @@ fn connection_moves_to_its_realm_once() {
             w.push(c, send(group(1), &[shard as u8, newest_first as u8]));
             w.push(c, sub(group(1), 0));
             let got = w.got(c);
-            assert!(
-                matches!(got[..3], [Got::AuthAck { .. }, Got::Ack(..), Got::SubAck(..)]),
+            assert_matches!(
+                got[..3],
+                [Got::AuthAck { .. }, Got::Ack(..), Got::SubAck(..)],
                 "{got:?}"
             );
             assert_eq!(w.place(c), (1, 1 - shard));
             let other = w.login_as(shard, 4, &ws.founder, &[group(1)]);
             w.stored(other, group(1), &[9, shard as u8]);
-            assert!(matches!(w.got(c)[..], [Got::Push(_)]));
+            assert_matches!(w.got(c)[..], [Got::Push(_)]);
         }
     }
 }
@@ -490,11 +483,8 @@ fn a_founder_authenticates_publishes_and_sends() {
     let (founder, minted) = (Device::new(1), w.mint("ws:one"));
     let c = w.open();
     let got = w.reserve(c, &minted, &minted.code, [1; 16], &founder);
-    assert!(matches!(got, Got::Join(_)), "{got:?}");
-    assert!(matches!(
-        w.auth(c, &founder, &[group(1)])[..],
-        [Got::AuthAck { .. }]
-    ));
+    assert_matches!(got, Got::Join(_), "{got:?}");
+    assert_matches!(w.auth(c, &founder, &[group(1)])[..], [Got::AuthAck { .. }]);
     assert_eq!(w.ask1(c, send(group(1), b"x")), refused(Code::GroupUnknown));
     let state = w.state(c);
     assert_eq!(state.head, None);

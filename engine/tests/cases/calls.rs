@@ -10,6 +10,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
+use std::assert_matches;
 
 const OFFER: u8 = 1;
 const ANSWER: u8 = 2;
@@ -843,17 +844,17 @@ fn call_frames_are_queued_in_order_and_shed() {
     w.read_again(c[1]);
     let got = w.got(c[1]);
     assert_eq!(got[0].push_seq(), Some(1));
-    assert!(matches!(got[1], Got::Call(..)));
+    assert_matches!(got[1], Got::Call(..));
     assert_eq!(got[2].push_seq(), Some(2));
     w.say(c[0], offer(CALL));
-    assert!(matches!(w.got(c[1])[..], [Got::SubAck(_, 0), Got::Call(..)]));
+    assert_matches!(w.got(c[1])[..], [Got::SubAck(_, 0), Got::Call(..)]);
     // Replaying.
     w.hold(Kind::Read);
     let late = w.login(&member(1), &[group(1)]);
     let got = w.ask(late, sub(group(1), 0));
-    assert!(matches!(got[..], [Got::SubAck(..)]));
+    assert_matches!(got[..], [Got::SubAck(..)]);
     w.say(c[0], offer(CALL));
-    assert!(matches!(w.got(late)[..], [Got::Call(..)]));
+    assert_matches!(w.got(late)[..], [Got::Call(..)]);
     w.release(Kind::Read);
     assert_eq!(w.got(late).iter().filter_map(Got::push_seq).next(), Some(1));
 }

@@ -15,6 +15,7 @@ use drover_wire::weald::invite::Record;
 use drover_wire::weald::invite_admin;
 use drover_wire::weald::join;
 use drover_wire::weald::wrap::Wrap;
+use std::assert_matches;
 use std::sync::mpsc::TryRecvError;
 
 const MINUTE_MS: u64 = 60_000;
@@ -283,10 +284,10 @@ fn lapsed_reservations_give_their_seats_back() {
     let short = invite(&mut w, &ws, c, 2, 1, 2 * MINUTE_MS, 10);
     let j = w.open();
     for (n, invite) in [(1, &m), (2, &m), (3, &short)] {
-        assert!(matches!(
+        assert_matches!(
             w.reserve(j, invite, CODE, [n; 16], &Device::new(20 + u64::from(n))),
             Got::Join(_)
-        ));
+        );
     }
     assert_eq!(remaining(&mut w, c), [(1, 0), (2, 0)]);
     later(&mut w, 2 * MINUTE_MS - 1);
@@ -308,10 +309,10 @@ fn lapsed_reservations_give_their_seats_back() {
     assert_eq!(remaining(&mut w, c), [(1, 2)]);
     let j = w.open();
     for n in [4, 5] {
-        assert!(matches!(
+        assert_matches!(
             w.reserve(j, &m, CODE, [n; 16], &Device::new(20 + u64::from(n))),
             Got::Join(_)
-        ));
+        );
     }
     assert_eq!(
         w.reserve(j, &m, CODE, [6; 16], &Device::new(26)),
@@ -325,11 +326,11 @@ fn a_founders_lapsed_seat_comes_back() {
     let mut w = World::with(quiet());
     let m = w.mint("ws:one");
     let (c, late, next) = (w.open(), Device::new(1), Device::new(2));
-    assert!(matches!(w.reserve(c, &m, &m.code, [1; 16], &late), Got::Join(_)));
+    assert_matches!(w.reserve(c, &m, &m.code, [1; 16], &late), Got::Join(_));
     later(&mut w, 10 * MINUTE_MS);
     assert_eq!(w.run_pass(Pass::Ordinary).invite_seats_released, 1);
     assert!(!w.admits(&late, &[]));
-    assert!(matches!(w.reserve(c, &m, &m.code, [2; 16], &next), Got::Join(_)));
+    assert_matches!(w.reserve(c, &m, &m.code, [2; 16], &next), Got::Join(_));
     assert!(w.admits(&next, &[]));
     // An unused bootstrap invite stays spent, and no new one is minted.
     later(&mut w, 2 * DAY_MS);
@@ -454,7 +455,7 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
             device: &device.public().0,
             group: &group(1).0,
         };
-        assert!(matches!(w.ask1(j, join(&commit)), Got::Join(_)));
+        assert_matches!(w.ask1(j, join(&commit)), Got::Join(_));
     }
     w.ask(
         c,
@@ -497,10 +498,10 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
         w.reserve(j, &again, CODE, [3; 16], &Device::new(22)),
         refused(Code::SeatsExhausted)
     );
-    assert!(matches!(
+    assert_matches!(
         w.reserve(j, &again, CODE, [4; 16], &Device::new(23)),
         Got::Join(_)
-    ));
+    );
 }
 
 /// Records of wrong codes are deleted once they no longer count towards a cooldown.
@@ -523,10 +524,7 @@ fn idle_attempt_counters_are_deleted() {
     later(&mut w, 1);
     w.run_pass(Pass::Ordinary);
     assert_eq!(keys(&w, "ws:one", b"attempt/\x01"), 0);
-    assert!(matches!(
-        w.reserve(j, &m, CODE, [9; 16], &Device::new(21)),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(j, &m, CODE, [9; 16], &Device::new(21)), Got::Join(_));
 }
 
 fn fetched(message: &Bytes) -> Vec<Vec<u8>> {
@@ -771,7 +769,7 @@ fn unloaded_realms_are_swept_and_unloaded_again() {
         w.push(c, Device::new(41).auth(&challenge));
         w.release(Kind::Usage);
         assert_eq!(told.try_recv(), Ok(NOTHING));
-        assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
+        assert_matches!(w.got(c)[..], [Got::AuthAck { .. }]);
         assert_eq!(w.stored(c, group(1), b"y"), 1);
         let used: u64 = w.metrics.iter().map(|m| m.log_bytes.get()).sum();
         assert_eq!(used, 2, "bytes are counted for what is in memory");

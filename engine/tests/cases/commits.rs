@@ -4,6 +4,7 @@ use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon::{Mode, Range, opening};
+use std::assert_matches;
 
 fn founded() -> (World, Workspace, C) {
     let mut w = World::new();
@@ -97,7 +98,7 @@ fn reads_behind_pipelined_sends_see_them() {
     assert!(got[6..12].iter().map(Got::push_seq).eq((1..=6).map(Some)));
     assert_eq!(got[12].ack_seq(), Some(7));
     assert_eq!(got[13..20].iter().filter_map(Got::push_seq).count(), 7);
-    assert!(matches!(got[20..], [Got::Recon(..)]));
+    assert_matches!(got[20..], [Got::Recon(..)]);
 }
 
 /// After a commit that is known to have failed, every waiter is told to retry, sockets stay open, and sequence numbers
@@ -134,10 +135,7 @@ fn a_known_failure_is_rolled_back() {
     assert_eq!(w.stored_handshake(a, group(1), b"hs"), 0);
     assert_eq!(w.stored(a, group(1), b"one"), 2);
     let got = w.got(reader);
-    assert!(
-        matches!(got[..], [Got::Push(_), Got::Handshake(_, 0, _)]),
-        "{got:?}"
-    );
+    assert_matches!(got[..], [Got::Push(_), Got::Handshake(_, 0, _)], "{got:?}");
 }
 
 /// What was durable before a failing commit is acknowledged as such, however long the client left it unread.
@@ -241,7 +239,7 @@ fn a_realm_is_not_loaded_while_its_batch_is_in_flight() {
         }
         assert_retry(&got[1], Code::Backpressure);
         assert_retry(&got[2], Code::Failover);
-        assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
+        assert_matches!(w.got(c)[..], [Got::AuthAck { .. }]);
         let head = if lost { 1 } else { 2 };
         assert_eq!(w.subscribe(c, group(1), 9)[0], Got::SubAck(group(1), 9));
         assert_eq!(w.stored(c, group(1), b"next"), head + 1);
@@ -263,7 +261,7 @@ fn a_realm_is_not_loaded_while_a_publication_is_in_flight() {
     let c = w.open();
     assert_eq!(w.auth(c, &ws.founder, &[group(1)]), [], "it waits");
     w.release(Kind::Commit);
-    assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
+    assert_matches!(w.got(c)[..], [Got::AuthAck { .. }]);
     assert_eq!(w.state(c).head, Some((1, set.digest())));
     assert!(!w.admits(&Device::new(5), &[group(1)]));
 }
@@ -281,10 +279,10 @@ fn a_joiner_is_answered_when_the_realm_is_dropped() {
     w.release(Kind::Commit);
     assert_retry(&only(w.got(a)), Code::Backpressure);
     assert_retry(&only(w.got(b)), Code::Backpressure);
-    assert!(matches!(
+    assert_matches!(
         w.reserve(b, &minted, &minted.code, [2; 16], &Device::new(2)),
         Got::Join(_)
-    ));
+    );
 }
 
 /// An index that can't be read refuses each parked frame once, in order, whatever else the connection was owed.
@@ -380,14 +378,12 @@ fn recon_survives_the_eviction_of_its_index() {
     let Some(Got::Recon(_, ranges)) = got.last() else {
         panic!("{got:?}")
     };
-    assert!(
-        matches!(
-            ranges[..],
-            [Range {
-                mode: Mode::Fingerprint(_),
-                ..
-            }]
-        ),
+    assert_matches!(
+        ranges[..],
+        [Range {
+            mode: Mode::Fingerprint(_),
+            ..
+        }],
         "45 are owed"
     );
     let mut items = Vec::new();

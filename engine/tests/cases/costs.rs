@@ -12,6 +12,7 @@ use drover_test_features::runs::usual_or_long;
 use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::recon;
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -277,10 +278,10 @@ fn a_recon_and_a_drop_of_a_long_history_keep_to_the_memory_for_indexes() {
     s.w.hold(Kind::Index);
     s.w.say(c, recon(g, &recon::opening(&[recon::item(1, &invented_id(0))])));
     let most = s.read_indexes(|_| {});
-    assert!(matches!(
+    assert_matches!(
         s.w.take_all(c).last().map(|last| Got::of(last)),
         Some(Got::Recon(..))
-    ));
+    );
     assert!((1..=2 * budget).contains(&most), "the RECON takes {most} bytes");
 
     s.w.hold(Kind::Index);

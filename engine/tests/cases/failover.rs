@@ -13,6 +13,7 @@ use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 use drover_wire::weald::map::MapFrame;
+use std::assert_matches;
 
 const RESTART: Option<(CloseHow, CloseReason)> = Some((CloseHow::Restart, CloseReason::Shutdown));
 
@@ -136,7 +137,7 @@ fn a_load_waits_for_the_requests_of_the_former_generation() {
     w.release_one(Kind::Load);
     assert_eq!((w.got(late), w.waiting(Kind::Load)), (vec![], 1));
     w.release(Kind::Load);
-    assert!(matches!(w.got(late)[..], [Got::AuthAck { .. }]));
+    assert_matches!(w.got(late)[..], [Got::AuthAck { .. }]);
 }
 
 #[test]
@@ -152,13 +153,13 @@ fn the_clients_of_a_dead_owner_are_told_to_retry_in_their_form_until_the_takeove
     w.release(Kind::Commit);
     assert_failed_over(&mut w, c);
     let error = only(w.take_all(mapped));
-    assert!(matches!(
+    assert_matches!(
         MapFrame::decode(&error),
         Ok(MapFrame::Error {
             code: Code::Failover,
             ..
         })
-    ));
+    );
     assert_retry(&only(w.got(joiner)), Code::Failover);
     assert_retry(&w.ask1(joiner, record_request(&invite.token)), Code::Failover);
     assert_retry(&auth_on(&mut w, 2, &ws.founder, &[group(1)]), Code::Backpressure);

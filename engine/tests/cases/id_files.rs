@@ -7,6 +7,7 @@ use drover_storage::stream::{self, Append, Delete, Part, Stream};
 use drover_storage::{Generation, RealmId};
 use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -100,7 +101,7 @@ impl Scene {
             ..Part::new(realm(), Generation::FIRST)
         };
         let answer = self.w.store.run(Request::Append(vec![part]));
-        assert!(matches!(answer, Answer::Append(outcomes) if outcomes == [Ok(())]));
+        assert_matches!(answer, Answer::Append(outcomes) if outcomes == [Ok(())]);
     }
 
     /// Replaces the stream with the envelopes `distinct(n)`, numbered from 1.

@@ -10,6 +10,7 @@ use drover_wire::weald::frame::Frame;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::invite_admin::{RefreshAnswer, Request, Response, State};
 use drover_wire::weald::join;
+use std::assert_matches;
 
 const ROOT: u64 = 1;
 
@@ -150,8 +151,7 @@ fn revocation_ends_what_the_invite_gave() {
     w.push(admin, revoke(&m.token));
     w.push(admin, send(group(1), b"after"));
     let got = w.got(admin);
-    assert!(
-        matches!(&got[..], [a, Got::Ack(..)] if *a == revoked(&m.token)),
+    assert_matches!(&got[..], [a, Got::Ack(..)] if *a == revoked(&m.token),
         "{got:?}"
     );
     for c in [c, of_member] {
@@ -843,7 +843,7 @@ fn an_outage_spends_nothing() {
         assert_eq!(w.records(&m.realm), before, "{n}");
         w.store.up();
         let got = w.ask1(c, message);
-        assert!(matches!(got, Got::Join(_) | Got::Invite(_)), "{n}: {got:?}");
+        assert_matches!(got, Got::Join(_) | Got::Invite(_), "{n}: {got:?}");
     }
     assert!(!w.admits(&joiner, &[group(1)]));
 }

@@ -6,6 +6,7 @@ use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::join::{Request, Response};
+use std::assert_matches;
 
 fn minted() -> (World, Minted) {
     let mut w = World::new();
@@ -75,7 +76,7 @@ fn seat_taken_before_auth_admits() {
         if !connect_first {
             challenge = w.connect(c, 4, &[]);
         }
-        assert!(matches!(w.ask1(c, device.auth(&challenge)), Got::AuthAck { .. }));
+        assert_matches!(w.ask1(c, device.auth(&challenge)), Got::AuthAck { .. });
         assert_eq!(w.state(c).head, None);
     }
 }
@@ -145,10 +146,7 @@ fn all_refusals_are_identical() {
     }
     let c = w.open();
     w.say(c, frame(&drover_wire::weald::frame::Frame::Join { body: &good }));
-    assert!(
-        matches!(w.got(c)[..], [Got::Join(_)]),
-        "the invite is still usable"
-    );
+    assert_matches!(w.got(c)[..], [Got::Join(_)], "the invite is still usable");
     // A live nonce under another device, and no seat for another nonce.
     let other = Device::new(2);
     for nonce in [[1; 16], [2; 16]] {
@@ -195,10 +193,7 @@ fn five_wrong_codes_cool_a_source_down() {
         refused(Code::SeatsExhausted)
     );
     w.set_wall(EPOCH + 900_000);
-    assert!(matches!(
-        w.reserve(c, &m, &m.code, [1; 16], &device),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(c, &m, &m.code, [1; 16], &device), Got::Join(_));
     // And from the start another source would have worked.
     let (mut w, m) = minted();
     let c = w.open_on(0, "a");
@@ -207,10 +202,7 @@ fn five_wrong_codes_cool_a_source_down() {
         w.reserve(c, &m, &wrong, [1; 16], &device);
     }
     let b = w.open_on(0, "b");
-    assert!(matches!(
-        w.reserve(b, &m, &m.code, [1; 16], &device),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(b, &m, &m.code, [1; 16], &device), Got::Join(_));
 }
 
 /// 25 wrong codes over five sources block a sixth source; after 15 minutes it works; no row outlives its use.
@@ -239,10 +231,7 @@ fn twenty_five_wrong_codes_cool_a_token_down() {
     };
     assert_eq!(rows(&w), 5);
     w.set_wall(EPOCH + 900_000);
-    assert!(matches!(
-        w.reserve(c, &m, &m.code, [1; 16], &device),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(c, &m, &m.code, [1; 16], &device), Got::Join(_));
     assert_eq!(rows(&w), 1);
 }
 
@@ -264,10 +253,7 @@ fn a_burst_of_wrong_codes_runs_five_hashes() {
     }
     let b = w.open_on(0, "b");
     for _ in 0..12 {
-        assert!(matches!(
-            w.reserve(b, &m, &m.code, [1; 16], &Device::new(1)),
-            Got::Join(_)
-        ));
+        assert_matches!(w.reserve(b, &m, &m.code, [1; 16], &Device::new(1)), Got::Join(_));
     }
 }
 
@@ -279,7 +265,7 @@ fn last_seat_has_one_winner() {
     w.push(a, reserve(&m, &m.code, [1; 16], &Device::new(1)));
     w.push(b, reserve(&m, &m.code, [2; 16], &Device::new(2)));
     let (a, b) = (w.got(a), w.got(b));
-    assert!(matches!(a[..], [Got::Join(_)]));
+    assert_matches!(a[..], [Got::Join(_)]);
     assert_eq!(b, [refused(Code::SeatsExhausted)]);
     assert!(w.admits(&Device::new(1), &[]) && !w.admits(&Device::new(2), &[]));
 }
@@ -311,10 +297,7 @@ fn failed_seat_commit_leaves_nothing() {
         assert_eq!(seats(&w.records(&m.realm)), seats(&before));
     }
     let b = w.open_on(0, "elsewhere");
-    assert!(matches!(
-        w.reserve(b, &m, &m.code, [2; 16], &Device::new(2)),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(b, &m, &m.code, [2; 16], &Device::new(2)), Got::Join(_));
 }
 
 /// While the store is unavailable every durable step gets a retry error. A full hashing pool has the same result, and the
@@ -333,10 +316,7 @@ fn join_without_a_store_or_a_hasher_gets_retry() {
         assert_retry(&w.reserve(c, &m, &m.code, [1; 16], &device), Code::Backpressure);
     }
     w.refuse_offload(false);
-    assert!(matches!(
-        w.reserve(c, &m, &m.code, [1; 16], &device),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(c, &m, &m.code, [1; 16], &device), Got::Join(_));
 }
 
 /// A record that cannot be looked up is answered as empty.
@@ -570,7 +550,7 @@ fn join_budget_is_twenty() {
     assert_eq!(w.ask1(c, record.clone()), limited(Code::RateLimited, 60, 20));
     assert!(w.is_open(c));
     let other = w.open();
-    assert!(matches!(w.ask1(other, record), Got::Join(_)));
+    assert_matches!(w.ask1(other, record), Got::Join(_));
 }
 
 /// An unknown token gets an empty list of bundles, like one that is no longer live.
@@ -624,7 +604,7 @@ fn read_only_join_writes_nothing() {
                 group: &[1; 32],
             },
         ] {
-            assert!(matches!(w.ask1(c, join(&request)), Got::Join(_)));
+            assert_matches!(w.ask1(c, join(&request)), Got::Join(_));
         }
     }
 }
@@ -644,10 +624,7 @@ fn join_reaches_a_realm_on_another_shard() {
         w.push(c, reserve(&m, &m.code, [1; 16], &Device::new(5)));
         w.push(c, send(group(1), b"after"));
         let got = w.got(c);
-        assert!(
-            matches!(got[..], [Got::Ack(_, 1), Got::Join(_), Got::Ack(_, 2)]),
-            "{got:?}"
-        );
+        assert_matches!(got[..], [Got::Ack(_, 1), Got::Join(_), Got::Ack(_, 2)], "{got:?}");
         assert_eq!(w.place(c), (0, 0));
         assert!(w.admits(&Device::new(5), &[]));
     }

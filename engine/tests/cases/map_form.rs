@@ -10,6 +10,7 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::List32Buf;
 use drover_wire::weald::map::{MapFrame, Span, WriteMode, is_map};
 use drover_wire::weald::recon::{self, Item};
+use std::assert_matches;
 
 const BOTH: [Form; 2] = [Form::Array, Form::Map];
 
@@ -126,7 +127,7 @@ impl EitherForm for World {
             panic!("{messages:x?}")
         };
         assert_eq!(key, device.public().0);
-        assert!(matches!(state.write_mode, WriteMode::Full));
+        assert_matches!(state.write_mode, WriteMode::Full);
         c
     }
 
@@ -222,7 +223,7 @@ fn both_forms_share_a_log() {
             }),
         };
         let mut got = w.asked(late, ask);
-        assert!(matches!(got.pop(), Some(Got::Recon(g, _)) if g == group(1)));
+        assert_matches!(got.pop(), Some(Got::Recon(g, _)) if g == group(1));
         for got in &got {
             if let Got::Push(p) = got {
                 items.push(recon::item(p.seq, &p.hash));
@@ -447,16 +448,16 @@ fn the_form_is_chosen_message_by_message() {
         [Got::Ack(envelope(group(1), b"x").1, 1)]
     );
     let got = only(w.asked(m, Form::Array.send(group(1), b"y")));
-    assert!(matches!(&got, Got::Push(p) if p.seq == 2), "{got:?}");
+    assert_matches!(&got, Got::Push(p) if p.seq == 2, "{got:?}");
     // Array-only frames in a map session.
     assert_eq!(
         w.asked(m, handshake(group(1), b"h")),
         [Got::Handshake(group(1), 0, b"h".to_vec())]
     );
-    assert!(matches!(only(w.asked(m, access(&[]))), Got::Access(_)));
+    assert_matches!(only(w.asked(m, access(&[]))), Got::Access(_));
     assert_eq!(w.asked(m, keys_publish(&[b"kp"])), [Got::Published(1)]);
     assert_eq!(w.asked(m, wrap(group(1), 1, 1, b"ct")), [wrapped(1)]);
-    assert!(matches!(only(w.asked(m, bye())), Got::Bye(_)));
+    assert_matches!(only(w.asked(m, bye())), Got::Bye(_));
     assert!(!w.is_open(m));
     w.restart_with(|c| c.map_dialect = false);
     let (fresh, ready) = (w.open(), w.login(&device, &[group(1)]));
@@ -781,7 +782,7 @@ fn a_refused_connect_is_answered_in_its_form() {
         );
         let answer = w.take(c).unwrap();
         assert!(is_map(&answer));
-        assert!(matches!(got_of(&answer), Got::Refused(refusal) if refusal.code == code));
+        assert_matches!(got_of(&answer), Got::Refused(refusal) if refusal.code == code);
     }
 }
 

@@ -12,6 +12,7 @@ use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::List32Buf;
 use drover_wire::weald::map::MapFrame;
+use std::assert_matches;
 
 pub fn three_nodes(change: impl FnOnce(&mut Config)) -> World {
     let mut config = config(change);
@@ -61,10 +62,7 @@ pub fn map_login(w: &mut World, device: &Device, groups: &[GroupId]) -> C {
             signature,
         }),
     );
-    assert!(matches!(
-        MapFrame::decode(&only(w.take_all(c))),
-        Ok(MapFrame::Auth { .. })
-    ));
+    assert_matches!(MapFrame::decode(&only(w.take_all(c))), Ok(MapFrame::Auth { .. }));
     c
 }
 
@@ -111,7 +109,7 @@ fn a_forwarded_session_keeps_its_form_version_groups_budget_and_pipelined_frames
     let mapped = map_login(w.on_node(1), &ws.founder, &[group(1)]);
     let (bytes, hash) = envelope(group(1), b"mapped");
     w.say(mapped, map(&MapFrame::Send(Envelope::decode(&bytes).unwrap())));
-    assert!(matches!(MapFrame::decode(&only(w.take_all(mapped))), Ok(MapFrame::Push(e)) if e.hash == hash));
+    assert_matches!(MapFrame::decode(&only(w.take_all(mapped))), Ok(MapFrame::Push(e)) if e.hash == hash);
 
     let old = w.open();
     for _ in 0..20 {
@@ -123,10 +121,7 @@ fn a_forwarded_session_keeps_its_form_version_groups_budget_and_pipelined_frames
     let challenge = w.connect(old, 1, &[group(1), group(2)]);
     w.push(old, ws.founder.auth(&challenge));
     let got = w.ask(old, send(group(2), b"in a new group"));
-    assert!(
-        matches!(got[..], [Got::AuthAck { .. }, Got::Ack(_, 1)]),
-        "{got:?}"
-    );
+    assert_matches!(got[..], [Got::AuthAck { .. }, Got::Ack(_, 1)], "{got:?}");
     let got = w.ask1(old, reserve(&ws.minted, CODE, [9; 16], &Device::new(9)));
     assert_eq!(got.code(), Some(Code::RateLimited));
     w.subscribe(old, group(1), 0);
@@ -164,7 +159,7 @@ fn guesses_count_against_the_clients_source_on_all_nodes_together() {
     }
     for node in 0..3 {
         assert_eq!(guess(node, "192.0.2.1", true), join_refused());
-        assert!(matches!(guess(node, "192.0.2.2", true), Got::Join(_)));
+        assert_matches!(guess(node, "192.0.2.2", true), Got::Join(_));
     }
 }
 
@@ -379,7 +374,7 @@ fn malformed_calls_and_sessions_are_refused() {
     ]
     .concat();
     let c = w.forward_to_shard(shard, PROTOCOL, later.into());
-    assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
+    assert_matches!(w.got(c)[..], [Got::AuthAck { .. }]);
 }
 
 /// The replies are empty, of another version, and a number.

@@ -5,6 +5,7 @@ use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_test_host::weald::*;
 use drover_wire::weald::access::{Quorum, quorum_message, sign};
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 
 /// A founder with unknown groups can reserve, authenticate, query, publish, reconnect and SEND. A stranger is refused
 /// before and after.
@@ -13,14 +14,8 @@ fn a_founder_of_unknown_groups() {
     let mut w = World::new();
     let (m, founder, stranger) = (w.mint("ws:one"), Device::new(1), Device::new(66));
     let c = w.open();
-    assert!(matches!(
-        w.reserve(c, &m, &m.code, [1; 16], &founder),
-        Got::Join(_)
-    ));
-    assert!(matches!(
-        only(w.auth(c, &founder, &[group(1)])),
-        Got::AuthAck { .. }
-    ));
+    assert_matches!(w.reserve(c, &m, &m.code, [1; 16], &founder), Got::Join(_));
+    assert_matches!(only(w.auth(c, &founder, &[group(1)])), Got::AuthAck { .. });
     assert!(!w.admits(&stranger, &[group(1)]));
     let state = w.state(c);
     assert_eq!(state.head, None);
@@ -64,10 +59,7 @@ fn slow_claim_of_a_founder() {
     assert!(w.report(&m.realm).unwrap().unredeemed.is_some());
     // The seat can be reserved again, and the claimed groups still belong to the founder.
     let c = w.open();
-    assert!(matches!(
-        w.reserve(c, &m, &m.code, [2; 16], &founder),
-        Got::Join(_)
-    ));
+    assert_matches!(w.reserve(c, &m, &m.code, [2; 16], &founder), Got::Join(_));
     w.auth(c, &founder, &[group(1)]);
     assert_eq!(w.publish(c, &set), Got::Access(set.digest().0.to_vec()));
     assert_eq!(w.stored(c, group(1), b"x"), 1);

@@ -8,6 +8,7 @@ use drover_wire::weald::blob::{Position, Request, Response};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::retention::{Control, Manifest, Policy, Resolution, SOLE_AUTHORIZER_DELAY_S};
+use std::assert_matches;
 
 /// A founder and member 5 in two groups, a second workspace with group 9, and the founder's connection.
 fn founded() -> (World, Workspace, C) {
@@ -300,7 +301,7 @@ fn a_frozen_group_takes_no_new_envelopes() {
     assert_eq!(w.stored_handshake(c, group(1), b"commit"), 0);
     assert_eq!(w.got(reader).len(), 1);
     w.say(c, live(group(1), b"beat"));
-    assert!(matches!(only(w.got(reader)), Got::Live(..)));
+    assert_matches!(only(w.got(reader)), Got::Live(..));
     assert_eq!(w.subscribe(c, group(1), 0).len(), 3);
     w.claim(c, &mut chain, &[Hash([1; 32])]);
     let report = w.report(&ws.minted.realm).unwrap();
@@ -680,7 +681,7 @@ fn read_only_takes_no_records() {
         let got = w.ask1(c, message);
         match form {
             2 | 10 | 13 => assert_retry(&got, Code::Backpressure),
-            12 => assert!(matches!(got, Got::Blob(_)), "{got:?}"),
+            12 => assert_matches!(got, Got::Blob(_), "{got:?}"),
             _ => assert_eq!(got, refused(Code::ServiceReadOnly), "{form}"),
         }
     }

@@ -4,6 +4,7 @@ use super::tenants::{set_limit, show};
 use drover_engine::weald::tenant::Limit;
 use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 
 const RESERVATION_MS: u64 = 600_000;
 
@@ -30,7 +31,7 @@ fn a_full_workspace_refuses_new_invites_and_reservations_but_answers_repeated_on
     let (mut w, ws, _, invite) = limited_to(World::new(), 2);
     let (guest, late) = (Device::new(8), Device::new(9));
     let reserved = reserve(&mut w, &invite, 1, &guest);
-    assert!(matches!(reserved, Got::Join(_)));
+    assert_matches!(reserved, Got::Join(_));
 
     w.restart();
     let host = w.login(&ws.founder, &[group(1)]);

@@ -7,6 +7,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::Hash;
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use drover_wire::weald::error::Code;
+use std::assert_matches;
 
 const MIB: usize = 1 << 20;
 
@@ -591,7 +592,7 @@ fn read_only_serves_readers() {
     }
     assert_eq!(w.subscribe(c, group(1), 0).len(), 2);
     let got = w.ask(c, recon(group(1), &drover_wire::weald::recon::opening(&[])));
-    assert!(matches!(got[..], [Got::Push(_), Got::Recon(..)]));
+    assert_matches!(got[..], [Got::Push(_), Got::Recon(..)]);
     assert_eq!(w.ask(c, live(group(1), b"beat")), []);
     assert_ne!(
         w.ask1(c, keys_fetch(ws.founder.public(), 1)).code(),
@@ -669,7 +670,7 @@ fn what_was_sent_before_a_close_is_answered() {
         w.pump();
         let got = w.got(c);
         match fault {
-            None => assert!(matches!(got[..], [Got::Ack(acked, _), Got::Handshake(..)] if acked == hash)),
+            None => assert_matches!(got[..], [Got::Ack(acked, _), Got::Handshake(..)] if acked == hash),
             Some(_) => {
                 let is_refusal = |got: &Got| matches!(got, Got::Refused(r) if r.code == Code::Backpressure);
                 assert!(got.len() == 2 && got.iter().all(is_refusal), "{got:?}");

@@ -8,6 +8,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::mpsc;
 
@@ -181,7 +182,7 @@ fn a_full_batch_refuses_the_workspace_that_has_filled_it() {
     w.say(quiet, send(group(90), b"two"));
     w.release(Kind::Append);
 
-    assert!(matches!(w.got(quiet)[..], [Got::Ack(..), Got::Ack(..)]));
+    assert_matches!(w.got(quiet)[..], [Got::Ack(..), Got::Ack(..)]);
     let codes = Vec::from_iter(w.got(busy).iter().filter_map(Got::code));
     assert_eq!(codes, [Code::Backpressure; 2]);
     assert_eq!(n.refusals("ws:busy"), [("uncommitted_bytes", 2)]);
@@ -211,7 +212,7 @@ fn a_workspace_has_one_invite_code_hashed_at_a_time() {
     assert_eq!(w.waiting(Kind::Code), 2);
     w.release_one(Kind::Code);
     w.release_one(Kind::Code);
-    assert!(matches!(w.got(neighbour)[..], [Got::Join(_)]));
+    assert_matches!(w.got(neighbour)[..], [Got::Join(_)]);
 
     w.release(Kind::Code);
     let answers = Vec::from_iter(crowd.iter().map(|&c| only(w.got(c))));
@@ -292,7 +293,7 @@ fn a_neighbours_index_is_read_ahead_of_a_crowds() {
     w.fail_one(Kind::Index, Fault::NotCommitted);
     assert_eq!(w.waiting(Kind::Index), 33);
     w.release(Kind::Index);
-    assert!(matches!(w.got(quiet)[..], [Got::Ack(..)]));
+    assert_matches!(w.got(quiet)[..], [Got::Ack(..)]);
     let acknowledged = crowd.iter().filter(|&&c| matches!(w.got(c)[..], [Got::Ack(..)]));
     assert_eq!(acknowledged.count(), 49);
 }

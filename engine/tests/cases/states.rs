@@ -8,16 +8,17 @@ use drover_wire::id::{CallId, Hash};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};
 use drover_wire::weald::join;
+use std::assert_matches;
 
 /// A connection in state Bootstrapping: its device holds the seat, but no live grant.
 pub fn bootstrapping(w: &mut World, minted: &Minted, device: &Device) -> C {
     let c = w.open();
     let got = w.reserve(c, minted, &minted.code.clone(), [1; 16], device);
-    assert!(matches!(got, Got::Join(_)), "{got:?}");
+    assert_matches!(got, Got::Join(_), "{got:?}");
     without_grants(w, minted);
     let c = w.open();
     let got = w.auth(c, device, &[]);
-    assert!(matches!(got[..], [Got::AuthAck { .. }]), "{got:?}");
+    assert_matches!(got[..], [Got::AuthAck { .. }], "{got:?}");
     c
 }
 
@@ -211,11 +212,8 @@ fn state_table_decides_every_frame() {
                 1 => {
                     w.connect(c, 4, &[group(1)]);
                 }
-                2 => assert!(matches!(w.auth(c, &founder, &[])[..], [Got::AuthAck { .. }])),
-                _ => assert!(matches!(
-                    w.auth(c, &ws.founder, &[group(1)])[..],
-                    [Got::AuthAck { .. }]
-                )),
+                2 => assert_matches!(w.auth(c, &founder, &[])[..], [Got::AuthAck { .. }]),
+                _ => assert_matches!(w.auth(c, &ws.founder, &[group(1)])[..], [Got::AuthAck { .. }]),
             }
             let got = w.ask(c, message.clone());
             let told_off = got == [refused(Code::MalformedHeader)];
@@ -244,7 +242,7 @@ fn state_table_decides_every_frame() {
         };
         let got = w.ask(c, ws.founder.auth(&challenge));
         match state {
-            1 => assert!(matches!(got[..], [Got::AuthAck { .. }])),
+            1 => assert_matches!(got[..], [Got::AuthAck { .. }]),
             _ => assert_eq!(got, [refused(Code::MalformedHeader)], "AUTH in state {state}"),
         }
         assert_eq!(w.is_open(c), state == 1);
@@ -263,7 +261,7 @@ fn bye_is_answered_and_closes() {
     assert_eq!(w.got(c), []);
     w.release(Kind::Append);
     let got = w.got(c);
-    assert!(matches!(got[..], [Got::Ack(_, 1), Got::Bye(_)]), "{got:?}");
+    assert_matches!(got[..], [Got::Ack(_, 1), Got::Bye(_)], "{got:?}");
     assert_eq!(got[1], Got::Bye(Vec::new()));
     assert_eq!(w.closed(c), Some((CloseHow::Flush, CloseReason::Client)));
 }
@@ -315,7 +313,7 @@ fn connect_negotiates_version_and_bounds_groups() {
                 min_enc: 0
             }
         );
-        assert!(matches!(&got[1..], [Got::Challenge(c)] if c.len() == 32));
+        assert_matches!(&got[1..], [Got::Challenge(c)] if c.len() == 32);
     }
     let groups: Vec<_> = (0..257).map(group).collect();
     let c = w.open();

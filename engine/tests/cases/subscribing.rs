@@ -6,6 +6,7 @@ use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::recon::{self, IDS_MAX, Mode, OPEN_END, Range, opening};
+use std::assert_matches;
 
 pub(super) fn founded() -> (World, Workspace, C) {
     let mut w = World::new();
@@ -201,10 +202,7 @@ fn sub_budget_is_three_hundred() {
         assert_ne!(w.ask1(c, sub(g, 0)).code(), Some(Code::RateLimited));
     }
     assert_eq!(w.ask1(c, sub(group(1), 0)), limited(Code::RateLimited, 60, 300));
-    assert!(matches!(
-        w.ask1(c, recon(group(1), &opening(&[]))),
-        Got::Recon(..)
-    ));
+    assert_matches!(w.ask1(c, recon(group(1), &opening(&[]))), Got::Recon(..));
     assert_eq!(w.stored(c, group(1), b"x"), 1);
     w.set_wall(EPOCH - 1);
     assert_eq!(w.ask(c, sub(group(1), 0)).len(), 2);
@@ -285,7 +283,7 @@ fn unreadable_replay_leaves_the_subscription() {
         let c = w.login(&Device::new(5), &[group(1)]);
         w.store.fail_next(Kind::Read, Fault::NotCommitted);
         let got = w.ask(c, sub(group(1), 0));
-        assert!(matches!(got[0], Got::SubAck(..)));
+        assert_matches!(got[0], Got::SubAck(..));
         assert_retry(&got[1], Code::Backpressure);
         w.stored(writer, group(1), &[n]);
         assert_eq!(w.got(c).len(), 1);
@@ -303,7 +301,7 @@ fn recon_pushes_before_it_answers() {
     let c = w.login(&Device::new(5), &[group(1)]);
     let got = w.ask(c, recon(group(1), &opening(&[])));
     assert_eq!(got.len(), 41);
-    assert!(matches!(&got[40], Got::Recon(_, r) if r[..] == [Range { upper: OPEN_END, mode: Mode::Skip }]));
+    assert_matches!(&got[40], Got::Recon(_, r) if r[..] == [Range { upper: OPEN_END, mode: Mode::Skip }]);
     let ids: Vec<_> = got
         .iter()
         .filter_map(|g| match g {
@@ -387,8 +385,7 @@ fn a_damaged_record_is_refused_and_the_rest_is_sent() {
         let c = w.login(&Device::new(5), &[group(1)]);
         let got = w.ask(c, recon(group(1), &opening(&[])));
         assert_eq!(got.len(), 6 - gone.len());
-        assert!(
-            matches!(got.last(), Some(Got::Refused(refusal)) if refusal.code == Code::Backpressure),
+        assert_matches!(got.last(), Some(Got::Refused(refusal)) if refusal.code == Code::Backpressure,
             "{gone:?}: {got:?}"
         );
     }
@@ -414,10 +411,7 @@ fn recon_authorizes_first() {
     w.store.down(&[Kind::Index], Fault::NotCommitted);
     assert_retry(&w.ask1(c, recon(group(1), &opening(&[]))), Code::Backpressure);
     w.store.up();
-    assert!(matches!(
-        w.ask1(c, recon(group(1), &opening(&[]))),
-        Got::Recon(..)
-    ));
+    assert_matches!(w.ask1(c, recon(group(1), &opening(&[]))), Got::Recon(..));
 }
 
 /// Valid CBOR that is not a RECON message gets `reject/malformed_header`; later RECONs work.
@@ -446,7 +440,7 @@ fn recon_structure_is_checked() {
         );
     }
     let zero_first = [upper(0, Mode::Skip), upper(OPEN_END, Mode::Skip)];
-    assert!(matches!(w.ask1(c, recon(group(1), &zero_first)), Got::Recon(_, r) if r == zero_first));
+    assert_matches!(w.ask1(c, recon(group(1), &zero_first)), Got::Recon(_, r) if r == zero_first);
 }
 
 /// The 601st RECON of a minute is refused with the limit 600.
@@ -455,11 +449,11 @@ fn recon_budget_is_six_hundred() {
     let (mut w, _, c) = founded();
     let message = recon(group(1), &opening(&[]));
     for _ in 0..600 {
-        assert!(matches!(w.ask1(c, message.clone()), Got::Recon(..)));
+        assert_matches!(w.ask1(c, message.clone()), Got::Recon(..));
     }
     assert_eq!(w.ask1(c, message.clone()), limited(Code::RateLimited, 60, 600));
     w.set_wall(EPOCH + 60_000);
-    assert!(matches!(w.ask1(c, message), Got::Recon(..)));
+    assert_matches!(w.ask1(c, message), Got::Recon(..));
 }
 
 /// In a long group, which has more than 100 000 envelopes in the long runs, a client that lacks only the oldest one gets it.
@@ -566,7 +560,7 @@ fn large_handshake_log_replays_whole() {
     let c = w.login(&Device::new(5), &[group(1)]);
     let got = w.subscribe(c, group(1), 0);
     assert_eq!(handshake_seqs(&got), (0..512).collect::<Vec<u64>>());
-    assert!(matches!(&got[200], Got::Handshake(_, 199, m) if *m == message(199)));
+    assert_matches!(&got[200], Got::Handshake(_, 199, m) if *m == message(199));
 }
 
 /// A client that stops reading during the replay is closed after ten seconds of it; one that reads slowly is not.

@@ -12,6 +12,7 @@ use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
+use std::assert_matches;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc;
@@ -149,7 +150,7 @@ fn a_read_only_workspace_reads_and_says_so() {
         assert_eq!(w.ask1(c, write), read_only);
     }
     assert_eq!(w.subscribe(c, group(1), 0).len(), 2);
-    assert!(matches!(auth(&mut w, &ws), Got::AuthAck { write_mode: 1, .. }));
+    assert_matches!(auth(&mut w, &ws), Got::AuthAck { write_mode: 1, .. });
     let joiner = w.open();
     assert_eq!(
         w.reserve(joiner, &invite, CODE, [1; 16], &Device::new(9)),
@@ -193,7 +194,7 @@ fn the_connection_limit_keeps_the_oldest_and_counts_forwarded_ones() {
     assert_eq!([first, second, third].map(|c| w.is_open(c)), [true, true, false]);
     assert_eq!(auth(w.on_node(1), &ws), full);
     w.hang_up(first);
-    assert!(matches!(auth(&mut w, &ws), Got::AuthAck { .. }));
+    assert_matches!(auth(&mut w, &ws), Got::AuthAck { .. });
 }
 
 #[test]
@@ -383,10 +384,7 @@ fn a_deletion_survives_crashes_and_leaves_only_its_group_ids_taken() {
         categories: 1,
         expires_at_ms: w.now.wall.as_ms() + DAY_MS,
     };
-    assert!(matches!(
-        w.ask1(c, frame(&Frame::Wake(register))),
-        Got::Registered(_)
-    ));
+    assert_matches!(w.ask1(c, frame(&Frame::Wake(register))), Got::Registered(_));
     assert_eq!(w.ask1(c, wrap(group(1), 1, 1, b"x")), wrapped(1));
     assert_eq!(w.ask1(c, keys_publish(&[b"package"])), Got::Published(1));
     w.issue(c, &ws, &record(&ws, 7, 1, &[group(1)]));

@@ -1,6 +1,7 @@
 //! Tests the client against push gateways that close connections, refuse requests and stop responding.
 
 use super::*;
+use std::assert_matches;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -73,10 +74,10 @@ async fn after_a_silent_tls_handshake_the_next_address_comes_first() {
         request.body(Bytes::new()).unwrap(),
     );
     let post = || client.post(request.clone(), Duration::ZERO);
-    assert!(matches!(
+    assert_matches!(
         tokio::join!(post(), post()),
         (Err(Error::Connect(_)), Err(Error::Connect(_)))
-    ));
+    );
     let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     // Two attempts each.
     assert_eq!(client.resolver.rotate(addresses.into())[0].port(), 3);

@@ -5,6 +5,7 @@
 //! runs each command on whole stores.
 
 use super::*;
+use std::assert_matches;
 use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 
@@ -316,6 +317,6 @@ fn a_trial_that_was_started_first_and_reloaded_does_not_displace_the_default_sto
     }
 
     let unnamed = &machine.configs[DEFAULT];
-    assert!(matches!(unnamed.with_store_of_relay(), Ok(None)));
+    assert_matches!(unnamed.with_store_of_relay(), Ok(None));
     assert!(unnamed.of_relay().is_none(), "the settings are the trial's");
 }

@@ -7,6 +7,7 @@ use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::stream::{Kind, Part};
 use drover_storage::{Done, Generation, Partition, Store};
 use drover_test_features::runs::usual_or_long;
+use std::assert_matches;
 use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
@@ -279,7 +280,7 @@ fn a_store_is_not_created_inside_another() {
     let snapshot = store.snapshot().expect("open");
     for within in ["copy", "control/db/keyspaces/a/b"] {
         let within = folder.path().join(within);
-        assert!(matches!(snapshot.copy(&within), Err(OpenError::Unusable { .. })));
+        assert_matches!(snapshot.copy(&within), Err(OpenError::Unusable { .. }));
         assert!(!within.exists());
     }
 }
@@ -444,10 +445,7 @@ fn damage_is_found_by_verification_and_the_rest_is_saved() {
             name: mine.key.to_vec(),
         };
         wait(|done| store.claim(Partition::main(realm("ws:a")), vec![group], done)).expect("claims");
-        assert!(matches!(
-            Embedded::verify(folder.path()),
-            Err(OpenError::Locked(_))
-        ));
+        assert_matches!(Embedded::verify(folder.path()), Err(OpenError::Locked(_)));
     }
     let findings = Embedded::verify(folder.path()).expect("verifies");
     assert_eq!((findings.records, findings.damage.len()), (20, 0));

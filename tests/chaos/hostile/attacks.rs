@@ -14,6 +14,7 @@ use drover_test_support::memory::Gauge;
 use drover_test_support::relay::Relay;
 use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::eventually;
+use std::assert_matches;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -276,7 +277,7 @@ async fn a_source_beyond_its_share() {
         match raw::upgraded(&scene.relay, 10).await {
             Ok(raw) => held.push(raw),
             Err(status) => {
-                assert!(matches!(status, Some(503) | None), "{status:?}");
+                assert_matches!(status, Some(503) | None, "{status:?}");
                 refused += 1;
             }
         }

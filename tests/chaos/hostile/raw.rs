@@ -5,6 +5,7 @@ use drover_client::wire::frame::Frame;
 use drover_client::wire::id::GroupId;
 use drover_test_support::login;
 use drover_test_support::relay::Relay;
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -69,7 +70,7 @@ impl Raw {
         let auth = login::auth(device, &self.frame().await);
         self.0.write_all(&message(&auth)).await.unwrap();
         let answer = self.frame().await;
-        assert!(matches!(Frame::decode(&answer), Ok(Frame::AuthAck { .. })));
+        assert_matches!(Frame::decode(&answer), Ok(Frame::AuthAck { .. }));
     }
 
     /// The payload of the next frame.

@@ -7,6 +7,7 @@ use drover_engine::core::{Answer, Request};
 use drover_storage::cluster::{NodeId, Owner, Slot, View};
 use drover_storage::stream::{Delete, Part, Stream};
 use drover_storage::{Generation, RealmId, StoreError, wait};
+use std::assert_matches;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -102,7 +103,7 @@ impl Database {
                 }
             }
             Request::Commit(partition, generation, _) => assert_serves(&partition.realm, *generation),
-            Request::Claim(owner, _) => assert!(matches!(view.owner(Slot::of(&owner.realm)), Owner::Here(_))),
+            Request::Claim(owner, _) => assert_matches!(view.owner(Slot::of(&owner.realm)), Owner::Here(_)),
             Request::Take(realm, _, generation) => assert_serves(realm, *generation),
             _ => {}
         }

@@ -6,6 +6,7 @@ use drover_storage::embedded::Embedded;
 use drover_storage::ids::Job;
 use drover_storage::stream::Part;
 use drover_storage::{RealmId, StoreError};
+use std::assert_matches;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -278,7 +279,7 @@ impl Store {
         parts.retain(|part| matches!(fault_of(part), None | Some(Fault::UnknownKept)));
         self.plan().appended_records += parts.iter().map(|part| part.appends.len()).sum::<usize>();
         let written = self.ask(Request::Append(parts));
-        assert!(matches!(written, Answer::Append(all) if all.iter().all(Result::is_ok)));
+        assert_matches!(written, Answer::Append(all) if all.iter().all(Result::is_ok));
         Answer::Append(outcomes)
     }
 

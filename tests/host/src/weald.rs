@@ -27,6 +27,7 @@ use drover_storage::control::{ControlBatch, Outcome};
 use drover_storage::ids::{Folder, IdFiles};
 use drover_storage::memory::Memory;
 use drover_storage::{Generation, Partition, RealmId};
+use std::assert_matches;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::sync::Arc;
@@ -207,7 +208,7 @@ impl World {
         let answer = self
             .store
             .run(Request::Commit(partition, Generation::FIRST, batch));
-        assert!(matches!(answer, Answer::Commit(Ok(Outcome::Applied))));
+        assert_matches!(answer, Answer::Commit(Ok(Outcome::Applied)));
     }
 
     /// What the store holds of a realm.

@@ -9,6 +9,7 @@ use drover_test_support::relay::{Process, Relay, free_address, program};
 use drover_test_support::runs::run_length;
 use drover_test_support::wait::{TIMEOUT, Wait, soon, until};
 use futures_util::{SinkExt, StreamExt};
+use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -501,7 +502,7 @@ async fn websocket_needs_the_subprotocol_and_text_messages() {
     socket.next().await;
     socket.send(Message::binary(&b"{}"[..])).await.unwrap();
     let last = socket.skip(1).next().await;
-    assert!(matches!(last, Some(Ok(Message::Close(Some(close)))) if u16::from(close.code) == 4400));
+    assert_matches!(last, Some(Ok(Message::Close(Some(close)))) if u16::from(close.code) == 4400);
 }
 
 #[tokio::test]

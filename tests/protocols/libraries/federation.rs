@@ -4,6 +4,7 @@ use super::*;
 use crate::federation::programs::{Home, Hub};
 use drover_client::federation::{Edge, Options, files};
 use drover_wire::federation::body;
+use std::assert_matches;
 
 async fn start(home: &Home) -> Edge {
     let mut options = Options::default();
@@ -49,7 +50,7 @@ async fn the_promises_hold() {
 
             impatiently(rng, recipient.receive(0, 10)).await;
             let entries = soon(recipient.receive(0, 10)).await.unwrap();
-            assert!(matches!(&entries[..], [entry] if entry.n == n && entry.envelope.contains(&text)));
+            assert_matches!(&entries[..], [entry] if entry.n == n && entry.envelope.contains(&text));
 
             // A cancelled `done` takes effect, and `receive` must then wait instead of returning nothing.
             impatiently(rng, recipient.done(n)).await;

@@ -4,6 +4,7 @@ use super::*;
 use crate::skald::support::{Client, Device, Error, Event, Home, number, numbered};
 use drover_client::skald::Pipe;
 use drover_test_support::wait::eventually;
+use std::assert_matches;
 
 #[tokio::test]
 async fn the_promises_hold() {
@@ -45,7 +46,7 @@ async fn a_dead_link_is_noticed_beside_a_timer() {
     tokio::time::pause();
     for _ in 0..30 {
         if let Ok(Err(error)) = timeout(Duration::from_secs(5), phone.next()).await {
-            assert!(matches!(error, Error::Connection(drover_client::Error::Timeout)));
+            assert_matches!(error, Error::Connection(drover_client::Error::Timeout));
             return;
         }
     }

@@ -10,6 +10,7 @@ use drover_client::{
     Transport, retention,
 };
 use drover_test_support::wait::eventually;
+use std::assert_matches;
 use std::sync::Arc;
 
 /// Subscribes and reads the backlog. Returns the subscription, and the numbers of the commits.
@@ -63,7 +64,7 @@ async fn a_restore_after_a_drop_gets_back_only_what_it_lost_and_its_other_commit
 
     team.commit("new").await;
     let end = eventually(async || events.next().await.err()).await;
-    assert!(matches!(end, Error::Protocol(_)), "{end}");
+    assert_matches!(end, Error::Protocol(_), "{end}");
     assert_eq!(catch_up(&client, group).await.unwrap().1, [2]);
 }
 
@@ -91,10 +92,7 @@ async fn a_new_client_asks_only_for_missing_commits_and_reports_a_shorter_log() 
 
     let client = builder.start().unwrap();
     store.set_handshakes(team.group, 25).unwrap();
-    assert!(matches!(
-        catch_up(&client, team.group).await,
-        Err(Error::Protocol(_))
-    ));
+    assert_matches!(catch_up(&client, team.group).await, Err(Error::Protocol(_)));
     assert_eq!(store.handshakes(team.group), 20);
 }
 
@@ -178,10 +176,7 @@ async fn a_store_that_fails_or_panics_stops_the_client_and_its_subscriptions() {
     team.write(1).await;
     for panics in [false, true] {
         let client = team.client(team.relay.endpoint(), Arc::new(BrokenStore { panics }));
-        assert!(matches!(
-            catch_up(&client, team.group).await,
-            Err(Error::Stopped(Some(_)))
-        ));
+        assert_matches!(catch_up(&client, team.group).await, Err(Error::Stopped(Some(_))));
         eventually(async || matches!(client.status(), Status::Stopped(Some(_)))).await;
     }
 }

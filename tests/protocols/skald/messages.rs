@@ -1,6 +1,7 @@
 //! Routing, queues and frame limits.
 
 use crate::skald::support::*;
+use std::assert_matches;
 use std::time::Duration;
 
 #[tokio::test]
@@ -91,7 +92,7 @@ async fn an_interrupted_delivery_resumes_without_loss() {
     let mut home = Home::new(&[]).await;
     home.store(0..200, 65_000).await;
     let (mut socket, mut received) = (home.socket(&home.a).await, 1);
-    assert!(matches!(socket.frame().await, Some(Frame::Message(_))));
+    assert_matches!(socket.frame().await, Some(Frame::Message(_)));
     socket.send(Ws::Close(None)).await;
     while home.agent.presence().await.unwrap().len() > 1 {}
     while let Some(Frame::Message(message)) = socket.frame().await {

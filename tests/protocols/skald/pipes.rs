@@ -2,6 +2,7 @@
 
 use crate::skald::support::*;
 use drover_client::skald::Pipe;
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 const ON: (&str, &str) = ("DROVER_SKALD_PIPE", "on");
@@ -25,7 +26,7 @@ async fn assert_closed<const N: usize>(ends: [Pipe; N]) {
     for mut end in ends {
         // Shorter than the default timeouts, which close any pipe.
         let result = tokio::time::timeout(Duration::from_secs(25), end.receive()).await;
-        assert!(matches!(result, Ok(Err(_))));
+        assert_matches!(result, Ok(Err(_)));
     }
 }
 

@@ -4,6 +4,7 @@ use crate::wait::soon;
 use drover_client::Connection;
 use drover_client::wire::id::GroupId;
 use drover_client::wire::weald::frame::Frame;
+use std::assert_matches;
 
 /// Lets the members subscribe to an empty group and publish in turn, without waiting for the answers. Each of them must
 /// then get all numbers in order.
@@ -29,8 +30,7 @@ pub async fn assert_a_race_keeps_the_order(members: &mut [Connection], group: Gr
         for expected in 0..count as u64 {
             let incoming = soon(member.recv()).await.expect("an open connection");
             let frame = incoming.frame();
-            assert!(
-                matches!(frame, Ok(Frame::Handshake { seq, .. }) if seq == expected),
+            assert_matches!(frame, Ok(Frame::Handshake { seq, .. }) if seq == expected,
                 "{frame:?} came instead of {expected}"
             );
         }

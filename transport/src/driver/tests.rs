@@ -4,6 +4,7 @@ use super::{Driver, Ready, Waker};
 use crate::driver::epoll::Epoll;
 use drover_test_features::runs::{run_length, usual_or_long};
 use socket2::SockRef;
+use std::assert_matches;
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
@@ -49,7 +50,7 @@ impl<D: Driver> World<D> {
         }
         let mut accepted = None;
         self.until(|driver, ready| {
-            assert!(matches!(ready, Ready::Accept), "{ready:?}");
+            assert_matches!(ready, Ready::Accept, "{ready:?}");
             accepted = driver.accept().unwrap();
             accepted.is_some()
         });
@@ -186,7 +187,7 @@ fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
         full.send(()).unwrap();
         if !is_all_taken {
             world.until(|driver, ready| {
-                assert!(matches!(ready, Ready::Writable { conn_index: 3 }), "{ready:?}");
+                assert_matches!(ready, Ready::Writable { conn_index: 3 }, "{ready:?}");
                 write(driver)
             });
         }

@@ -188,6 +188,7 @@ pub(crate) fn is_per_connection(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn accepted_sockets_detect_dead_peers() {
@@ -209,10 +210,7 @@ mod tests {
                 .iter()
                 .all(|listener| listener.local_addr().unwrap() == address)
         );
-        assert!(matches!(
-            bind(&address.to_string(), 3),
-            Err(BindError::Listen { .. })
-        ));
+        assert_matches!(bind(&address.to_string(), 3), Err(BindError::Listen { .. }));
         drop(listeners);
         assert!(bind(&address.to_string(), 1).is_ok());
     }

@@ -13,6 +13,7 @@ use drover_engine::{Cause, ConnId, Effects, Event, Flow, Inbound, Now, Rules};
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use drover_wire::ws::binary_head;
+use std::assert_matches;
 use std::collections::HashMap;
 
 /// Frames a payload as one binary WebSocket message.
@@ -236,7 +237,7 @@ impl Shard {
     }
 
     pub(crate) fn stored(&mut self, _: Now, ticket: Ticket, answer: Answer, fx: &mut impl Effects) {
-        assert!(matches!(answer, Answer::Usage(Ok(0))));
+        assert_matches!(answer, Answer::Usage(Ok(0)));
         if let Some(conn) = self.asked.remove(&ticket) {
             fx.send(conn, framed(b"stored"));
             fx.resume(conn);

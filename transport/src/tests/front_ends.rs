@@ -5,6 +5,7 @@ use crate::front_end::framing::{Failure, Item};
 use crate::{ConnectionLimit, FramedListener, Framing, Handshake, Page, Route, Transport, WebSocketListener};
 use bytes::BytesMut;
 use drover_engine::Protocol;
+use std::assert_matches;
 use tungstenite::ClientRequestBuilder;
 
 /// A relay with this front end and no other.
@@ -59,7 +60,7 @@ fn a_route_applies_its_own_limits() {
     first.send(Message::text("written")).unwrap();
     assert_eq!(receive(&mut first), "written");
     first.send(Message::text("code 4400")).unwrap();
-    assert!(matches!(first.read(), Ok(Message::Close(Some(close))) if close.code == 4400.into()));
+    assert_matches!(first.read(), Ok(Message::Close(Some(close))) if close.code == 4400.into());
     second.send(Message::text("limit 3")).unwrap();
     second.send(Message::text("four")).unwrap();
     served.until(|counts| counts.oversize == 1);

@@ -5,6 +5,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use std::assert_matches;
 
 type TlsClient = WebSocket<StreamOwned<ClientConnection, TcpStream>>;
 
@@ -122,7 +123,7 @@ fn everything_works_over_tls() {
     client.send(Message::binary("close")).unwrap();
     assert_eq!(client.read().unwrap().into_data(), b"bye"[..]);
     assert_eq!(client.read().unwrap(), Message::Close(None));
-    assert!(matches!(client.read(), Err(tungstenite::Error::ConnectionClosed)));
+    assert_matches!(client.read(), Err(tungstenite::Error::ConnectionClosed));
     drop(client);
     assert_eq!(served.until(|m| m.sockets == 0).tls_handshakes, 1);
 }

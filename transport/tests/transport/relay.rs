@@ -17,6 +17,7 @@ use drover_wire::weald::join;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, mpsc};
@@ -52,7 +53,7 @@ fn serve(shards: usize, tls: bool, change: impl FnOnce(&mut Config)) -> Served {
         minted.into_batch(),
         Box::new(move |outcome| done.send(outcome).unwrap()),
     );
-    assert!(matches!(committed.recv().unwrap(), Ok(Outcome::Applied)));
+    assert_matches!(committed.recv().unwrap(), Ok(Outcome::Applied));
     let mut engine = Config {
         shards,
         ..Config::default()
@@ -120,10 +121,10 @@ impl Served {
         let Ok(Frame::Join { body }) = Frame::decode(&answer) else {
             panic!("{answer:?}")
         };
-        assert!(matches!(
+        assert_matches!(
             join::Response::decode(0, body),
             Some(join::Response::Reserved { .. })
-        ));
+        );
     }
 }
 
@@ -149,7 +150,7 @@ fn error(client: &mut WebSocket<impl Read + Write>) -> Code {
 fn talk<S: Read + Write>(client: &mut WebSocket<S>, device: &Identity, token: &[u8]) {
     client.send(connect_frame()).unwrap();
     let ack = client.read().unwrap().into_data();
-    assert!(matches!(Frame::decode(&ack), Ok(Frame::ConnectAck { .. })));
+    assert_matches!(Frame::decode(&ack), Ok(Frame::ConnectAck { .. }));
     let challenge = client.read().unwrap().into_data();
     client
         .write(Message::binary(login::auth(device, &challenge)))
@@ -247,7 +248,7 @@ fn text_is_refused_and_closed() {
     client.send(Message::text("hello")).unwrap();
     assert_eq!(error(&mut client), Code::MalformedHeader);
     assert_eq!(client.read().unwrap(), Message::Close(None));
-    assert!(matches!(client.read(), Err(tungstenite::Error::ConnectionClosed)));
+    assert_matches!(client.read(), Err(tungstenite::Error::ConnectionClosed));
 }
 
 /// A client that half-closes right after a request still gets the response, and then the close frame.
@@ -260,7 +261,7 @@ fn a_request_before_a_half_close_is_answered() {
     client.send(message(&Frame::Join { body: &body })).unwrap();
     client.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
     let answer = client.read().unwrap().into_data();
-    assert!(matches!(Frame::decode(&answer), Ok(Frame::Join { .. })));
+    assert_matches!(Frame::decode(&answer), Ok(Frame::Join { .. }));
     assert_eq!(client.read().unwrap(), Message::Close(None));
     WAIT.until(|| served.relay.metrics().sockets == 0);
 }
@@ -285,7 +286,7 @@ fn shutdown_is_announced() {
             Message::Close(Some(close)) => assert_eq!(close.code, CloseCode::Restart),
             other => panic!("{other:?}"),
         }
-        assert!(matches!(client.read(), Err(tungstenite::Error::ConnectionClosed)));
+        assert_matches!(client.read(), Err(tungstenite::Error::ConnectionClosed));
     }
     drop((clients, fresh));
     stopper.join().unwrap();

@@ -9,6 +9,7 @@ use drover_wire::weald::frame::{
 };
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::{access, join, recon};
+use std::assert_matches;
 
 use crate::support::{AB, G, Row, S, array, bytes, encoded, ours, rows};
 
@@ -243,10 +244,7 @@ fn the_largest_frame_is_decoded_and_one_byte_more_closes() {
         assert_eq!(wire.len(), size);
         wire
     };
-    assert!(matches!(
-        Frame::decode(&frame_of(FRAME_BYTES_MAX)),
-        Ok(Frame::Send { .. })
-    ));
+    assert_matches!(Frame::decode(&frame_of(FRAME_BYTES_MAX)), Ok(Frame::Send { .. }));
     let error = Frame::decode(&frame_of(FRAME_BYTES_MAX + 1)).expect_err("one byte over");
     assert_eq!(error.refusal, Code::EnvelopeTooLarge.into());
     assert!(error.closes);

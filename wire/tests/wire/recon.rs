@@ -1,6 +1,7 @@
 //! Reconciliation (docs/protocol/recon.md).
 
 use drover_test_features::runs::usual_or_long;
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use drover_wire::id::Hash;
@@ -294,18 +295,17 @@ fn items_that_all_share_one_seq_are_listed() {
     };
     for count in [17, 4096] {
         let first = opening(&on_one(count));
-        assert!(
-            matches!(&first[..], [Range { upper: OPEN_END, mode: Mode::Ids(ids) }] if ids.len() == count as usize)
+        assert_matches!(&first[..], [Range { upper: OPEN_END, mode: Mode::Ids(ids) }] if ids.len() == count as usize
         );
     }
     let first = opening(&on_one(4097));
-    assert!(matches!(
+    assert_matches!(
         first[..],
         [Range {
             upper: OPEN_END,
             mode: Mode::Fingerprint(_)
         }]
-    ));
+    );
 }
 
 /// With 1024 incoming ranges, the answer has no room for a split.

@@ -143,6 +143,7 @@ pub(crate) mod tests {
     use super::*;
     use drover_wire::id::CallId;
     use drover_wire::weald::frame::Frame;
+    use std::assert_matches;
 
     pub(crate) fn picture(bytes: usize) -> Picture {
         let label = Label {
@@ -175,7 +176,7 @@ pub(crate) mod tests {
         for report in [0, 23, 24, 256, 1100].map(report) {
             let mut out = Vec::new();
             MediaFrame::all(&report).for_each(|frame| frame.put(&mut out));
-            assert!(matches!(Frame::decode(&out), Ok(Frame::Media { ct, .. }) if ct == report.content));
+            assert_matches!(Frame::decode(&out), Ok(Frame::Media { ct, .. }) if ct == report.content);
             assert_eq!(read(&out).map(|piece| piece.content), Some(report.content));
         }
     }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::figure::Figure;
 use crate::report::tests::{document, media};
+use std::assert_matches;
 
 fn of(rows: Vec<crate::server::measure::Row>) -> Document {
     let mut document = document();
@@ -215,7 +216,7 @@ fn a_main_figure_is_judged_in_the_direction_of_its_row() {
     ] {
         let [low, high] = [2.0, 100.0].map(|value| with_figure(name, figure, value));
         let (result, text) = compared(&low, &high);
-        assert!(matches!(result, Err(Error::Worse(1))), "{name}: {text}");
+        assert_matches!(result, Err(Error::Worse(1)), "{name}: {text}");
     }
 }
 

@@ -549,6 +549,7 @@ impl Plan {
 mod tests {
     use super::*;
     use crate::base::options::tests::parse;
+    use std::assert_matches;
 
     fn plans(line: &str) -> Result<Vec<Plan>, Error> {
         Plan::all(&parse(line).expect("arguments"))
@@ -580,7 +581,7 @@ mod tests {
             "media --spawn --frames 1e9",
             "media --url ws://h --keys k --side near --latency round-trip --calls 1,2",
         ] {
-            assert!(matches!(plans(line), Err(Error::Usage(_))), "{line}");
+            assert_matches!(plans(line), Err(Error::Usage(_)), "{line}");
         }
     }
 

@@ -188,6 +188,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use drover_wire::weald::error::Code;
+    use std::assert_matches;
 
     fn refusal(code: Code) -> Refusal {
         Refusal {
@@ -210,47 +211,44 @@ mod tests {
     #[test]
     fn answers_settle_in_order_only() {
         let mut ledger = ledger([Due::Write(1), Due::Write(2)]);
-        assert!(matches!(ledger.settle(is(2)), Settled::Unsolicited));
-        assert!(matches!(ledger.settle(is(1)), Settled::Hit(Due::Write(1), refused) if refused.is_empty()));
-        assert!(matches!(
+        assert_matches!(ledger.settle(is(2)), Settled::Unsolicited);
+        assert_matches!(ledger.settle(is(1)), Settled::Hit(Due::Write(1), refused) if refused.is_empty());
+        assert_matches!(
             ledger.refuse(&refusal(Code::HashMismatch)),
             Refused::Request(Due::Write(2))
-        ));
-        assert!(matches!(
-            ledger.refuse(&refusal(Code::RateLimited)),
-            Refused::Nobody
-        ));
+        );
+        assert_matches!(ledger.refuse(&refusal(Code::RateLimited)), Refused::Nobody);
     }
 
     #[test]
     fn a_beat_that_was_accepted_does_not_hide_a_refused_write() {
         let mut ledger = ledger([Due::Beat, Due::Write(1), Due::Fence]);
-        assert!(matches!(
+        assert_matches!(
             ledger.refuse(&refusal(Code::RateLimited)),
             Refused::Beat { fence: true }
-        ));
+        );
         let Settled::Hit(Due::Fence, refused) = ledger.settle(|due| matches!(due, Due::Fence)) else {
             panic!("the fence is answered")
         };
-        assert!(matches!(&refused[..], [(Due::Write(1), why)] if why.code == Code::RateLimited));
+        assert_matches!(&refused[..], [(Due::Write(1), why)] if why.code == Code::RateLimited);
     }
 
     #[test]
     fn a_refused_beat_leaves_the_write_alone() {
         let mut ledger = ledger([Due::Beat, Due::Write(1), Due::Write(2)]);
         ledger.refuse(&refusal(Code::RateLimited));
-        assert!(matches!(ledger.settle(is(1)), Settled::Hit(_, refused) if refused.is_empty()));
+        assert_matches!(ledger.settle(is(1)), Settled::Hit(_, refused) if refused.is_empty());
         // The suspicion is over: a skipped answer is a violation again.
-        assert!(matches!(ledger.settle(is(3)), Settled::Unsolicited));
+        assert_matches!(ledger.settle(is(3)), Settled::Unsolicited);
     }
 
     #[test]
     fn a_code_no_beat_can_cause_belongs_to_the_write() {
         let mut ledger = ledger([Due::Beat, Due::Write(1)]);
-        assert!(matches!(
+        assert_matches!(
             ledger.refuse(&refusal(Code::GroupFrozen)),
             Refused::Request(Due::Write(1))
-        ));
+        );
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod handshakes;
 #[path = "../../../tests/client/common/model.rs"]
 mod model;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -204,7 +205,7 @@ fn own_envelopes_whose_acknowledgements_were_lost_are_not_delivered() {
     assert_eq!(hashes(&events(&mut subscription)), [foreign]);
     assert_eq!(rig.store.len(G), 101);
     for answer in &mut answers {
-        assert!(matches!(answer.try_recv(), Ok(Ok(_))));
+        assert_matches!(answer.try_recv(), Ok(Ok(_)));
     }
 }
 
@@ -433,7 +434,7 @@ fn an_unknown_group_is_named_once() {
     let mut rig = Rig::new(&mut relay, 1);
     let mut answer = rig.send(OTHER, b"first");
     settle(&mut relay, &mut [&mut rig]);
-    assert!(matches!(rig.left, Some(Leave::NameGroups)));
+    assert_matches!(rig.left, Some(Leave::NameGroups));
     rig.disconnect(&mut relay);
     assert_eq!(rig.session.connect_groups(), [G, OTHER]);
     // A relay at its group limit creates no group.
@@ -575,10 +576,10 @@ fn a_refused_subscription_ends_with_the_refusal() {
     assert!(events(&mut subscription).is_empty());
     let next = std::pin::pin!(subscription.next());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    assert!(matches!(
+    assert_matches!(
         next.poll(&mut context),
         std::task::Poll::Ready(Err(Error::Refused(_)))
-    ));
+    );
 }
 
 /// If the store fails during a replay, the relay reports it and keeps the subscription. The client must request the

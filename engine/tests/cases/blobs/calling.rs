@@ -2,6 +2,7 @@
 
 use super::*;
 use drover_wire::id::CallId;
+use std::assert_matches;
 
 const CALL: CallId = CallId([0xc1; 16]);
 const ANSWER: u8 = 2;
@@ -53,7 +54,7 @@ fn media_above_its_rate_is_not_answered_ahead_of_the_request() {
     (0..70).for_each(|seq| m.w.say(m.c, audio(seq)));
     assert_eq!(m.w.take_all(listener).len(), 60);
     m.run();
-    assert!(matches!(only(m.w.got(m.c)), Got::Blob(_)));
+    assert_matches!(only(m.w.got(m.c)), Got::Blob(_));
 }
 
 #[test]

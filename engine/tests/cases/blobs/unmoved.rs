@@ -1,6 +1,7 @@
 //! A manifest that names an upload which a bucket has not moved yet.
 
 use super::*;
+use std::assert_matches;
 
 impl Media {
     /// Its client's manifest of object 1 waits for the move, which is the job returned.
@@ -33,7 +34,7 @@ fn it_is_answered_after_the_move_and_locks_nothing_meanwhile() {
         m.expect(put(1, 100), "Exists");
         m.finish(wait);
         m.run();
-        assert!(matches!(only(m.w.got(waiting)), Got::Blob(_)));
+        assert_matches!(only(m.w.got(waiting)), Got::Blob(_));
         assert_eq!(m.w.is_open(waiting), !has_left);
         m.uses(100, 0);
     }
@@ -66,7 +67,7 @@ fn frames_that_come_just_after_the_move_are_answered_in_order() {
     let [Got::Blob(first), Got::Blob(second), third] = &got[..] else {
         panic!("{got:?}")
     };
-    assert!(matches!(Response::decode(first), Ok(Response::Ack(_))));
-    assert!(matches!(Response::decode(second), Ok(Response::Download { .. })));
+    assert_matches!(Response::decode(first), Ok(Response::Ack(_)));
+    assert_matches!(Response::decode(second), Ok(Response::Download { .. }));
     assert_eq!(third.ack_seq(), Some(1));
 }

@@ -10,6 +10,7 @@ use crate::stream::{Delete, Kind, Part};
 use crate::{Generation, Health, Partition, Store, StoreError};
 use drover_test_features::runs::usual_or_long;
 use drover_test_features::wait::Wait;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -594,8 +595,7 @@ fn verify_changes_nothing_and_names_the_original_file() {
     assert!(files(folder.path()) == before);
     bytes[length / 2] ^= 1;
     fs::write(&journal, &bytes).expect("writable");
-    assert!(
-        matches!(Embedded::verify(folder.path()), Err(OpenError::Unusable { file, .. }) if file == journal)
+    assert_matches!(Embedded::verify(folder.path()), Err(OpenError::Unusable { file, .. }) if file == journal
     );
 }
 

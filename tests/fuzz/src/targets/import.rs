@@ -6,6 +6,7 @@ use drover_import::sample::Sample;
 use drover_import::{Error, Options, convert};
 use drover_storage::archive::Loader;
 use drover_storage::memory::Memory;
+use std::assert_matches;
 use std::cell::RefCell;
 use std::io::{self, Write as _};
 
@@ -34,8 +35,7 @@ pub fn run(input: &[u8]) {
             });
             read.expect("the objects are as they were verified");
         }
-        Err(error) => assert!(
-            matches!(&error, Error::Refused(text) if !text.contains('\n')),
+        Err(error) => assert_matches!(&error, Error::Refused(text) if !text.contains('\n'),
             "{error}"
         ),
     }

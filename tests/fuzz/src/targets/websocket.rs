@@ -1,6 +1,7 @@
 //! The WebSocket codec against tungstenite: the same bytes, however they are cut, give the same messages and the same
 //! verdict; and what the relay writes by hand is what tungstenite reads.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
@@ -180,7 +181,7 @@ fn written(item: &Item) {
         Item::Text | Item::Pong | Item::Part(_) | Item::Close(_) => return,
     };
     let read = context(Role::Client).read(&mut Memory(&frame));
-    assert!(matches!(read, Ok(message) if message == expected));
+    assert_matches!(read, Ok(message) if message == expected);
 }
 
 /// Mostly legal frames; now and then each kind of illegal one.

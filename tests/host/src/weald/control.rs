@@ -9,6 +9,7 @@ use drover_wire::weald::invite::{Record, canonical_code};
 use drover_wire::weald::invite_admin::{RefreshAnswer, Request, Response, Summary};
 use drover_wire::weald::join;
 use drover_wire::weald::wrap::Wrap;
+use std::assert_matches;
 use std::sync::OnceLock;
 
 /// The exact bytes of the generic refusal of a JOIN.
@@ -181,7 +182,7 @@ impl World {
     pub fn seat(&mut self, m: &Minted, nonce: u8, device: &Device) {
         let c = self.open_on(0, &format!("seat {nonce}"));
         let got = self.reserve(c, m, CODE, [nonce; 16], device);
-        assert!(matches!(got, Got::Join(_)), "{got:?}");
+        assert_matches!(got, Got::Join(_), "{got:?}");
         self.hang_up(c);
     }
 

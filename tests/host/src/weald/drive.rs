@@ -14,6 +14,7 @@ use drover_wire::weald::frame::{Frame, Keys, List32Buf, Wake};
 use drover_wire::weald::join;
 use drover_wire::weald::recon::{self, Item, Range};
 use ed25519_dalek::SigningKey;
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 // ---- what is received
@@ -596,7 +597,7 @@ impl World {
         let c = self.open_on(shard, "203.0.113.7");
         let challenge = self.connect(c, version, groups);
         let got = self.ask(c, device.auth(&challenge));
-        assert!(matches!(got[..], [Got::AuthAck { .. }]), "{got:?}");
+        assert_matches!(got[..], [Got::AuthAck { .. }], "{got:?}");
         c
     }
 
@@ -628,9 +629,9 @@ impl World {
         let minted = self.mint(name);
         let c = self.open();
         let got = self.reserve(c, &minted, &minted.code.clone(), [1; 16], founder);
-        assert!(matches!(got, Got::Join(_)), "{got:?}");
+        assert_matches!(got, Got::Join(_), "{got:?}");
         let got = self.auth(c, founder, groups);
-        assert!(matches!(got[..], [Got::AuthAck { .. }]), "{got:?}");
+        assert_matches!(got[..], [Got::AuthAck { .. }], "{got:?}");
         let state = self.state(c);
         let head = Draft::genesis(&state.salt, &[founder], &[recovery], members).by(founder);
         let got = self.publish(c, &head);
@@ -707,8 +708,7 @@ impl World {
     #[track_caller]
     pub fn subscribe(&mut self, c: C, group: GroupId, from_seq: u64) -> Vec<Got> {
         let got = self.ask(c, sub(group, from_seq));
-        assert!(
-            matches!(got.first(), Some(Got::SubAck(g, _)) if *g == group),
+        assert_matches!(got.first(), Some(Got::SubAck(g, _)) if *g == group,
             "{got:?}"
         );
         got

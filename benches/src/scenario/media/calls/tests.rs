@@ -5,6 +5,7 @@ mod adapting;
 use super::*;
 use crate::base::options::tests::parse;
 use crate::figure;
+use std::assert_matches;
 
 use crate::client::wsframe::encoded;
 use crate::scenario::media::listener;
@@ -38,9 +39,9 @@ fn a_cap_that_was_passed_is_counted_unless_the_plan_exceeds_it() {
     assert!(within.frame(0, &capped).is_ok() && within.frame(3, &capped).is_ok());
     assert_eq!(within.counts.refused, 2);
     let foreign = error(Code::WriterNotInAccessSet);
-    assert!(matches!(within.frame(0, &foreign), Err(Error::Refused { .. })));
+    assert_matches!(within.frame(0, &foreign), Err(Error::Refused { .. }));
     let beyond = calls("media --spawn --traffic video").frame(0, &capped);
-    assert!(matches!(beyond, Err(Error::Usage(said)) if said.contains("DROVER_LAB=on")));
+    assert_matches!(beyond, Err(Error::Usage(said)) if said.contains("DROVER_LAB=on"));
 }
 
 #[test]

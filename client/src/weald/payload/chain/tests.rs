@@ -1,6 +1,7 @@
 //! How each kind of link is classified.
 
 use super::*;
+use std::assert_matches;
 
 fn h(n: u8) -> Hash {
     Hash([n; 32])
@@ -65,10 +66,7 @@ fn the_payload_with_the_reset_may_be_the_one_that_resumes() {
     assert_eq!(chain.observe(link(5, h(5), h(6))), Verdict::Linked);
     // The reset is used up and excuses no other link.
     let verdict = chain.observe(link(4, h(1), h(7)));
-    assert!(matches!(
-        verdict,
-        Verdict::Evidence(Evidence::Fork { ctr: 4, .. })
-    ));
+    assert_matches!(verdict, Verdict::Evidence(Evidence::Fork { ctr: 4, .. }));
 }
 
 /// An author whose first payload was never acknowledged cannot know whether a reader has seen it.

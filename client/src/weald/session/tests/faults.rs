@@ -2,6 +2,7 @@
 
 use super::*;
 use drover_test_features::runs::run_length;
+use std::assert_matches;
 
 /// Despite lost connections, skipped pushes, refusals and slow readers, every client ends up with every envelope, and
 /// with all handshakes in order. Its reader gets each envelope of the others once, and none of its own.
@@ -154,9 +155,9 @@ fn a_recon_answer_out_of_order_confuses_no_other_request() {
         rig.inbox.extend(answers);
         settle(&mut relay, &mut [&mut rig]);
         assert!(rig.left.is_none(), "{:?}", rig.left);
-        assert!(matches!(before.try_recv(), Ok(Ok(_))));
-        assert!(matches!(reconciled.try_recv(), Ok(Ok(_))));
-        assert!(matches!(after.try_recv(), Ok(Err(error)) if error.code() == Some(Code::GroupFrozen)));
+        assert_matches!(before.try_recv(), Ok(Ok(_)));
+        assert_matches!(reconciled.try_recv(), Ok(Ok(_)));
+        assert_matches!(after.try_recv(), Ok(Err(error)) if error.code() == Some(Code::GroupFrozen));
     }
 }
 

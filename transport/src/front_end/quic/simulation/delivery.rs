@@ -14,6 +14,7 @@ use drover_engine::core::outbox::{Outbound, Outbox, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_wire::quic::{self, Features, StreamHeader};
 use quinn_proto::{Dir, StreamId};
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 const GROUPS: usize = 3;
@@ -258,8 +259,7 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
     pair.connection.code = CODE;
     pair.connection.grace = Duration::from_secs(100);
     pair.close(|pair| world.read(&mut pair.client));
-    assert!(
-        matches!(&pair.closed, Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CODE.into()),
+    assert_matches!(&pair.closed, Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CODE.into(),
         "{:?}",
         pair.closed
     );

@@ -9,6 +9,7 @@ use crate::front_end::framing::Handshake;
 use drover_wire::quic::{self, Features};
 use drover_wire::weald::frame::Frame;
 use quinn_proto::{Dir, Side, StreamId};
+use std::assert_matches;
 
 /// Runs the scenario that the bytes of `script` describe. The first byte chooses QUIC or WebTransport. Each action of
 /// the client that follows is a byte for its kind, a byte for the stream, a length byte, and that many bytes of data.
@@ -54,10 +55,9 @@ pub fn hostile(script: &[u8]) {
     let mut unparsed = BytesMut::new();
     for input in &pair.inputs {
         match input {
-            Input::Datagram(frame) => assert!(matches!(
-                Frame::decode(frame),
-                Ok(Frame::Media { .. } | Frame::Live { .. })
-            )),
+            Input::Datagram(frame) => {
+                assert_matches!(Frame::decode(frame), Ok(Frame::Media { .. } | Frame::Live { .. }))
+            }
             Input::Data(data) => {
                 read.extend(data);
                 unparsed.extend(data);

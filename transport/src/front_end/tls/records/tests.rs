@@ -7,6 +7,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs as provider};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use std::assert_matches;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
@@ -218,9 +219,9 @@ fn close_notify_ends_one_direction() {
     pair.client.send_close_notify();
     cipher.extend([pair.records(b""), b"anything".to_vec()].concat());
     let mut cipher = BytesMut::from(&cipher[..]);
-    assert!(matches!(pair.session.open(&mut cipher), Ok(Step::Plain(plain)) if plain == "last"));
-    assert!(matches!(pair.session.open(&mut cipher), Ok(Step::Ended)));
-    assert!(matches!(pair.session.open(&mut cipher), Ok(Step::Blocked)));
+    assert_matches!(pair.session.open(&mut cipher), Ok(Step::Plain(plain)) if plain == "last");
+    assert_matches!(pair.session.open(&mut cipher), Ok(Step::Ended));
+    assert_matches!(pair.session.open(&mut cipher), Ok(Step::Blocked));
     assert!(!pair.session.has_buffered());
     pair.down(&[b"answer"]);
     pair.session.end();
@@ -253,7 +254,7 @@ fn a_damaged_record_gets_its_alert() {
         damage(&mut record);
         let mut cipher = BytesMut::from(&record[..]);
         while let Ok(step) = pair.session.open(&mut cipher) {
-            assert!(matches!(step, Step::Plain(_)), "{alert:?}");
+            assert_matches!(step, Step::Plain(_), "{alert:?}");
         }
         assert!(!pair.session.is_established());
         assert_eq!(pair.receive(&[]), Err(rustls::Error::AlertReceived(alert)));
