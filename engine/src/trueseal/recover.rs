@@ -190,9 +190,11 @@ impl TrueSeal {
         changes.map(|change| change.key).chain(loads).collect()
     }
 
-    /// Removes the stand-ins, which make new work wait for inboxes whose state in memory was discarded. A stand-in
-    /// stays while its inbox has a change or load under way, or is locked for an import. Otherwise the inbox is loaded
-    /// again if anything waits for it and this node serves it.
+    /// Replaces each dropped inbox's empty stand-in, once it is safe to load that inbox again.
+    ///
+    /// A load must wait while the store still works on the old inbox, or an import writes to it, since it could miss a blob.
+    /// Afterwards, the sessions and requests that wait at the stand-in move to the reloaded inbox. If this node no longer
+    /// serves the inbox, they are turned away.
     fn replace_stand_ins(&mut self, now: Now, fx: &mut dyn Effects) {
         let mut in_use = self.in_use();
         in_use.extend(&self.recovery.locked);

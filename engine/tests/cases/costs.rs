@@ -44,8 +44,8 @@ fn invented_id(seq: u64) -> Hash {
 
 /// A relay with id files, and a workspace with two authorizers.
 struct Scene {
-    w: World,
-    ws: Workspace,
+    world: World,
+    workspace: Workspace,
     second: Device,
     files: IdFiles,
     _folder: tempfile::TempDir,
@@ -55,18 +55,18 @@ impl Scene {
     fn new(page: usize, index_bytes_max: usize) -> Self {
         let config = config(|c| (c.recon_piece_items, c.index_bytes_max) = (page, index_bytes_max));
         let folder = tempfile::tempdir().unwrap();
-        let mut w = World::on(Store::open(&folder.path().join("store")), config);
-        let files = w.keep_ids_in(&folder.path().join("ids"));
+        let mut world = World::on(Store::open(&folder.path().join("store")), config);
+        let files = world.keep_ids_in(&folder.path().join("ids"));
 
         let second = Device::new(6);
-        let mut ws = w.found("ws:one", &[&second], &[group(1)]);
-        let c = w.login(&ws.founder.clone(), &[group(1)]);
-        let set = ws.next().with(|set| set.authorizers.push(second.public()));
-        let set = set.by(&ws.founder);
-        w.accept(c, &mut ws, set);
+        let mut workspace = world.found("ws:one", &[&second], &[group(1)]);
+        let c = world.login(&workspace.founder.clone(), &[group(1)]);
+        let set = workspace.next().with(|set| set.authorizers.push(second.public()));
+        let set = set.by(&workspace.founder);
+        world.accept(c, &mut workspace, set);
         Self {
-            w,
-            ws,
+            world,
+            workspace,
             second,
             files,
             _folder: folder,
@@ -91,7 +91,7 @@ impl Scene {
     /// Stores these records. Millions of them come faster than an unoptimised store seals its segments, so it refuses
     /// some after a wait. They are then sent again, as a client's would be.
     fn append(&self, appends: Vec<Append>) {
-        let store = &self.w.store.inner;
+        let store = &self.world.store.inner;
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let parts = vec![Part {
                 appends: appends.clone(),
@@ -106,19 +106,20 @@ impl Scene {
     }
 
     fn login(&mut self, group: GroupId) -> C {
-        self.w.login(&self.ws.founder, &[self::group(1), group])
+        self.world
+            .login(&self.workspace.founder, &[self::group(1), group])
     }
 
     fn restart(&mut self) {
-        self.w.restart();
-        self.w.directory.set_id_files(self.files.clone());
+        self.world.restart();
+        self.world.directory.set_id_files(self.files.clone());
     }
 
     /// Allows DROPs in a group.
     fn authorize(&mut self, c: C, group: GroupId) -> Chain {
-        let chain = self.w.begin_chain(c, group, Device::new(801));
-        let p = a_policy(group, 1, 0, &[&self.ws.founder, &self.second]);
-        assert_eq!(self.w.ask1(c, policy(&p)), acked(p.digest()));
+        let chain = self.world.begin_chain(c, group, Device::new(801));
+        let p = a_policy(group, 1, 0, &[&self.workspace.founder, &self.second]);
+        assert_eq!(self.world.ask1(c, policy(&p)), acked(p.digest()));
         chain
     }
 
@@ -126,15 +127,15 @@ impl Scene {
     /// indexes have taken meanwhile.
     fn read_indexes(&mut self, mut after_each: impl FnMut(&mut World)) -> usize {
         let mut most = 0;
-        self.w.pump();
-        while self.w.waiting(Kind::Index) > 0 {
-            self.w.release_one(Kind::Index);
+        self.world.pump();
+        while self.world.waiting(Kind::Index) > 0 {
+            self.world.release_one(Kind::Index);
             // A search of the id files is submitted only at the end of a turn.
-            self.w.pump();
-            most = most.max(self.w.directory.index_bytes());
-            after_each(&mut self.w);
+            self.world.pump();
+            most = most.max(self.world.directory.index_bytes());
+            after_each(&mut self.world);
         }
-        self.w.release(Kind::Index);
+        self.world.release(Kind::Index);
         most
     }
 
@@ -151,7 +152,7 @@ impl Scene {
     /// Runs a pass of the eraser, and returns how many entries it has read.
     fn erase(&self) -> usize {
         let counted = Arc::new(Counted {
-            store: self.w.store.inner.clone(),
+            store: self.world.store.inner.clone(),
             entries: Arc::default(),
         });
         let store: Arc<dyn drover_storage::Store> = counted.clone();
@@ -225,42 +226,45 @@ impl drover_storage::Store for Counted {
 fn a_drop_with_its_erasure_and_the_next_sends_reads_little_more_than_it_deletes() {
     let page = usual_or_long(256, FULL_PAGE);
     let history = usual_or_long(20_000, 10_000_000);
-    let mut s = Scene::new(page, usual_or_long(MIB, 256 * MIB));
-    let [(g, mut c)] = s.take_over([history].into_iter())[..] else {
+    let mut scene = Scene::new(page, usual_or_long(MIB, 256 * MIB));
+    let [(g, mut c)] = scene.take_over([history].into_iter())[..] else {
         unreachable!()
     };
-    let chain = s.authorize(c, g);
-    let mut head = s.w.stored(c, g, b"kept");
-    s.w.advance(SWEEP_MS);
+    let chain = scene.authorize(c, g);
+    let mut head = scene.world.stored(c, g, b"kept");
+    scene.world.advance(SWEEP_MS);
 
     // A snapshot of 70 envelopes stays at the front, and so hides the deletions from a sample of the first ones.
     let snapshot = Vec::from_iter((1..=70).map(invented_id));
     for (barrier, deleted) in [(171, 100), (5172, 5000)] {
-        let mut before = s.w.store.index_entries();
+        let mut before = scene.world.store.index_entries();
         let mut read = 0;
         let request = chain.drop(invented_id(barrier), &snapshot);
         let kept = if barrier == 171 { 70 } else { 71 };
-        assert_eq!(s.w.ask1(c, drop_frame(&request)), drop_ran(deleted, 0, kept));
+        assert_eq!(
+            scene.world.ask1(c, drop_frame(&request)),
+            drop_ran(deleted, 0, kept)
+        );
 
         for step in 0..4 {
             match step {
                 1 | 3 => {
-                    s.restart();
-                    c = s.login(g);
+                    scene.restart();
+                    c = scene.login(g);
                 }
-                2 => read += s.erase(),
+                2 => read += scene.erase(),
                 _ => {}
             }
             head += 1;
-            assert_eq!(s.w.stored(c, g, &head.to_le_bytes()), head);
-            assert_eq!(s.w.stored(c, g, b"kept"), history as u64 + 1);
-            read += s.w.store.index_entries() - before;
-            before = s.w.store.index_entries();
+            assert_eq!(scene.world.stored(c, g, &head.to_le_bytes()), head);
+            assert_eq!(scene.world.stored(c, g, b"kept"), history as u64 + 1);
+            read += scene.world.store.index_entries() - before;
+            before = scene.world.store.index_entries();
         }
 
         let bound = 2 * (deleted + kept) as usize + 50_000 * page / FULL_PAGE;
         assert!(read <= bound, "{read} entries for {deleted} deleted");
-        let filed = [70, 71, barrier - 1, barrier].map(|seq| s.is_filed(g, seq));
+        let filed = [70, 71, barrier - 1, barrier].map(|seq| scene.is_filed(g, seq));
         assert_eq!(filed, [true, false, false, true]);
     }
 }
@@ -269,25 +273,27 @@ fn a_drop_with_its_erasure_and_the_next_sends_reads_little_more_than_it_deletes(
 fn a_recon_and_a_drop_of_a_long_history_keep_to_the_memory_for_indexes() {
     let budget = usual_or_long(MIB, 16 * MIB);
     let history = usual_or_long(70_000, 10_000_000);
-    let mut s = Scene::new(usual_or_long(1024, FULL_PAGE), budget);
-    let [(g, c)] = s.take_over([history].into_iter())[..] else {
+    let mut scene = Scene::new(usual_or_long(1024, FULL_PAGE), budget);
+    let [(g, c)] = scene.take_over([history].into_iter())[..] else {
         unreachable!()
     };
-    let chain = s.authorize(c, g);
+    let chain = scene.authorize(c, g);
 
-    s.w.hold(Kind::Index);
-    s.w.say(c, recon(g, &recon::opening(&[recon::item(1, &invented_id(0))])));
-    let most = s.read_indexes(|_| {});
+    scene.world.hold(Kind::Index);
+    scene
+        .world
+        .say(c, recon(g, &recon::opening(&[recon::item(1, &invented_id(0))])));
+    let most = scene.read_indexes(|_| {});
     assert_matches!(
-        s.w.take_all(c).last().map(|last| Got::of(last)),
+        scene.world.take_all(c).last().map(|last| Got::of(last)),
         Some(Got::Recon(..))
     );
     assert!((1..=2 * budget).contains(&most), "the RECON takes {most} bytes");
 
-    s.w.hold(Kind::Index);
-    s.w.say(c, drop_frame(&chain.drop(invented_id(101), &[])));
-    let most = s.read_indexes(|_| {});
-    assert_eq!(only(s.w.got(c)), drop_ran(100, 0, 0));
+    scene.world.hold(Kind::Index);
+    scene.world.say(c, drop_frame(&chain.drop(invented_id(101), &[])));
+    let most = scene.read_indexes(|_| {});
+    assert_eq!(only(scene.world.got(c)), drop_ran(100, 0, 0));
     assert!(most <= 2 * budget, "the DROP takes {most} bytes");
 }
 
@@ -295,18 +301,18 @@ fn a_recon_and_a_drop_of_a_long_history_keep_to_the_memory_for_indexes() {
 fn a_takeover_keeps_to_the_memory_for_indexes() {
     let budget = usual_or_long(MIB, 16 * MIB);
     let page = usual_or_long(512, FULL_PAGE);
-    let mut s = Scene::new(page, budget);
+    let mut scene = Scene::new(page, budget);
     // Most groups are too short to file their ids as they load.
     let history = |n: usize| page * if n.is_multiple_of(20) { 7 } else { 2 };
-    let groups = s.take_over((0..usual_or_long(80, 2000)).map(history));
+    let groups = scene.take_over((0..usual_or_long(80, 2000)).map(history));
 
-    s.w.hold(Kind::Index);
+    scene.world.hold(Kind::Index);
     for (g, c) in &groups {
-        s.w.push(*c, send(*g, b"first"));
+        scene.world.push(*c, send(*g, b"first"));
     }
-    let most = s.read_indexes(|_| {});
+    let most = scene.read_indexes(|_| {});
     for (n, (_, c)) in groups.iter().enumerate() {
-        assert_eq!(only(s.w.got(*c)).ack_seq(), Some(history(n) as u64 + 1));
+        assert_eq!(only(scene.world.got(*c)).ack_seq(), Some(history(n) as u64 + 1));
     }
     assert!((1..=2 * budget).contains(&most), "{most} bytes");
 }
@@ -316,20 +322,20 @@ fn a_takeover_keeps_to_the_memory_for_indexes() {
 fn short_groups_pass_long_ones_that_load() {
     let page = usual_or_long(128, FULL_PAGE);
     let long_groups = usual_or_long(80, 200);
-    let mut s = Scene::new(page, 16 * MIB * page / FULL_PAGE);
+    let mut scene = Scene::new(page, 16 * MIB * page / FULL_PAGE);
     let histories = std::iter::repeat_n(6 * page, long_groups).chain([3, page / 2]);
-    let groups = s.take_over(histories);
+    let groups = scene.take_over(histories);
 
-    s.w.hold(Kind::Index);
+    scene.world.hold(Kind::Index);
     for (g, c) in &groups {
-        s.w.push(*c, send(*g, b"first"));
+        scene.world.push(*c, send(*g, b"first"));
     }
     let mut waits = vec![0; groups.len()];
-    s.read_indexes(|w| {
+    scene.read_indexes(|world| {
         for (wait, (_, c)) in waits.iter_mut().zip(&groups) {
-            if let Some(answer) = w.take(*c).as_ref().map(|answer| Got::of(answer)) {
+            if let Some(answer) = world.take(*c).as_ref().map(|answer| Got::of(answer)) {
                 assert!(answer.ack_seq().is_some(), "{answer:?}");
-                *wait = w.store.index_entries();
+                *wait = world.store.index_entries();
             }
         }
     });
@@ -346,17 +352,17 @@ fn short_groups_pass_long_ones_that_load() {
 /// A group of a few pages gets a turn long before two very long ones have ended, which hold all turns at first.
 #[test]
 fn long_loads_take_turns() {
-    let mut s = Scene::new(16, 0);
-    let groups = s.take_over([2000, 2000, 100].into_iter());
-    s.w.hold(Kind::Index);
+    let mut scene = Scene::new(16, 0);
+    let groups = scene.take_over([2000, 2000, 100].into_iter());
+    scene.world.hold(Kind::Index);
     for (g, c) in &groups {
-        s.w.push(*c, send(*g, b"first"));
+        scene.world.push(*c, send(*g, b"first"));
     }
 
     let mut wait = None;
-    s.read_indexes(|w| {
-        if w.take(groups[2].1).is_some() {
-            wait = Some(w.store.index_entries());
+    scene.read_indexes(|world| {
+        if world.take(groups[2].1).is_some() {
+            wait = Some(world.store.index_entries());
         }
     });
     assert!(wait.is_some_and(|entries| entries < 1000), "{wait:?}");

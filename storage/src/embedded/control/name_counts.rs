@@ -76,26 +76,32 @@ impl NameCounts {
         Ok(counts.as_ref().ok_or(StoreError::Unknown)?.0.contains_key(realm))
     }
 
+    /// Counts all names, without holding up the committer meanwhile.
     fn count(&self, tables: &Tables) -> Result<(), StoreError> {
+        // From here on, the committer collects in the empty counts what the snapshot lacks.
         let snapshot = {
             let mut counts = self.lock();
             *counts = Some(Counts::default());
             tables.db.snapshot()
         };
 
-        let mut stored = Counts::default();
+        let mut total = Counts::default();
         for kind in UNLISTED_KINDS {
             for item in snapshot.prefix(&tables.control, tables::directory_prefix(kind)) {
-                let (_, value) = item.into_inner().map_err(|e| read_failed(&e))?;
-                stored.add(owner_in(&value.into())?, 1);
+                let (_, entry) = item.into_inner().map_err(|e| read_failed(&e))?;
+                total.add(owner_in(&entry.into())?, 1);
             }
         }
 
-        if let Some(counts) = &mut *self.lock() {
-            for (owner, change) in std::mem::replace(counts, stored).0 {
-                counts.add(owner, change);
-            }
+        // A failed commit has discarded the changes, and then the total is of no use either.
+        let mut counts = self.lock();
+        let Some(changes) = counts.take() else {
+            return Ok(());
+        };
+        for (owner, change) in changes.0 {
+            total.add(owner, change);
         }
+        *counts = Some(total);
         Ok(())
     }
 }
