@@ -285,7 +285,7 @@ impl Rules for Hub {
         self.awaiting_commit.remove(&conn);
     }
 
-    fn room(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
+    fn capacity(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
         self.writable.insert(conn);
     }
 

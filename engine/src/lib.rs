@@ -18,7 +18,7 @@
 //! # use drover_engine::Cause;
 //! use bytes::Bytes;
 //! use drover_engine::core::effects::{ConnectionEffects, SingleNode};
-//! use drover_engine::core::outbox::{Outbound, Room};
+//! use drover_engine::core::outbox::{Outbound, Capacity};
 //! use drover_engine::weald::{self, Challenges, Weald};
 //! use drover_engine::{Config, ConnId, Directory, MonoTime, Now, Peer, Shard, WallTime};
 //! use drover_wire::weald::frame::Frame;
@@ -28,8 +28,8 @@
 //! struct Sent(Vec<Bytes>);
 //!
 //! impl ConnectionEffects for Sent {
-//!     fn room(&mut self, _: ConnId) -> Room {
-//!         Room::ALL
+//!     fn capacity(&mut self, _: ConnId) -> Capacity {
+//!         Capacity::ALL
 //!     }
 //!     fn send(&mut self, _: ConnId, out: Outbound) -> bool {
 //!         self.0.push(out.bytes);
@@ -37,7 +37,7 @@
 //!     }
 //!     // A greeting needs none of the other methods, so they do nothing here.
 //! #   fn media(&mut self, _: ConnId, _: &Bytes) {}
-//! #   fn watch_room(&mut self, _: ConnId) {}
+//! #   fn watch_capacity(&mut self, _: ConnId) {}
 //! #   fn watch_written(&mut self, _: ConnId) {}
 //! #   fn close(&mut self, _: ConnId, _: CloseHow, _: CloseReason, _: Cause) {}
 //! #   fn close_with(&mut self, _: ConnId, _: CloseHow, _: CloseReason, _: u16, _: Cause) {}

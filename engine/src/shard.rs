@@ -215,7 +215,7 @@ impl Shard {
             // After `Left` the peer sends no more but can still be answered. After `Closed` the connection is gone.
             Event::Left { conn } => self.with(self.speaks(conn), |r| r.left(now, conn, fx)),
             Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
-            Event::Room { conn } => self.with(self.speaks(conn), |r| r.room(now, conn, fx)),
+            Event::Capacity { conn } => self.with(self.speaks(conn), |r| r.capacity(now, conn, fx)),
             // Another thread has checked whether an invite code matches its hash.
             Event::Offloaded { ticket, matches } => {
                 self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));

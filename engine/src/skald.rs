@@ -283,7 +283,7 @@ impl Rules for Skald {
         self.router(now, fx).close(conn, End::Done);
     }
 
-    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.router(now, fx).with_conn(conn, |namespace, cx| {
             match cx.pipe_end(conn).and_then(|end| end.peer) {
                 Some(sender) => {

@@ -306,7 +306,7 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.written(now, conn, fx);
     }
 

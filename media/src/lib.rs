@@ -4,7 +4,7 @@
 //! **Nothing in this crate is promised:** any of its items may change with any release.
 //!
 //! A MEDIA frame is parsed in place ([`MediaFrame`]), charged to its sender ([`Sender`]), and forwarded unchanged to
-//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`Lane`]). None of that takes a lock.
+//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`MediaQueue`]). None of that takes a lock.
 //!
 //! In the example, three connections join a call, and one of them speaks:
 //!
@@ -42,7 +42,7 @@
 //! | `activity` | when a call was last active |
 //! | `atomic_time` | a point in time that threads share |
 //! | `sources` | the addresses from which participants are connected |
-//! | [`lane`] | one recipient's MEDIA queue, bounded in size and age, with a queue for each video |
+//! | [`queue`] | one recipient's MEDIA queue, bounded in size and age, with a queue for each video |
 //! | [`drops`] | why a frame waits or is dropped |
 //! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
@@ -57,8 +57,8 @@ pub mod budget;
 pub mod calls;
 pub mod drops;
 pub mod frame;
-pub mod lane;
 pub mod limits;
+pub mod queue;
 mod sources;
 pub mod table;
 mod unconfirmed;
@@ -68,6 +68,6 @@ pub use calls::{Calls, JoinRefused, Participant, check_room};
 pub use drops::{Drops, Reason};
 pub use drover_common::time::MonoTime;
 pub use frame::{MediaFrame, VideoPiece};
-pub use lane::{Lane, LaneLimit};
+pub use queue::{MediaQueue, QueueLimit};
 pub use table::CallTable;
 pub use unconfirmed::Unconfirmed;

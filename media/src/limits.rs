@@ -24,6 +24,6 @@ pub const IDLE_MS: u64 = 120_000;
 /// The retry delay after a refused join, in seconds.
 pub const JOIN_RETRY_S: u32 = 5;
 /// The most MEDIA frames queued for one recipient, unless the caps on calls are lifted.
-pub const LANE_FRAMES_MAX: usize = 64;
+pub const QUEUE_FRAMES_MAX: usize = 64;
 /// The greatest age at which a queued MEDIA frame is still sent, in ms.
-pub const LANE_AGE_MS_MAX: u64 = 200;
+pub const QUEUE_AGE_MS_MAX: u64 = 200;

@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use drover_common::time::{MonoTime, WallTime};
 use drover_media::limits::{
-    BYTES_PER_WINDOW, FRAMES_PER_STREAM, IDLE_MS, LANE_AGE_MS_MAX, LANE_FRAMES_MAX, PARTICIPANTS_MAX,
+    BYTES_PER_WINDOW, FRAMES_PER_STREAM, IDLE_MS, PARTICIPANTS_MAX, QUEUE_AGE_MS_MAX, QUEUE_FRAMES_MAX,
     STREAMS_MAX,
 };
-use drover_media::{CallTable, Calls, Lane, MediaFrame, Participant, Sender};
+use drover_media::{CallTable, Calls, MediaFrame, MediaQueue, Participant, Sender};
 use drover_test_features::runs::usual_or_long;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
@@ -71,7 +71,7 @@ struct Heard {
 #[derive(Default)]
 struct Person {
     sender: Sender,
-    lane: Lane,
+    queue: MediaQueue,
     /// The sequence number of each of its streams.
     seqs: HashMap<u8, u64>,
     /// The time, stream and size of its recently accepted frames.
@@ -247,9 +247,9 @@ impl World {
         person.accepted_total += 1;
         for recipient in to {
             let recipient = &mut self.people[recipient];
-            recipient.shed += recipient.lane.push(now, bytes.clone()).total() as u64;
+            recipient.shed += recipient.queue.push(now, bytes.clone()).total() as u64;
             recipient.queued += 1;
-            assert!(recipient.lane.len() <= LANE_FRAMES_MAX);
+            assert!(recipient.queue.len() <= QUEUE_FRAMES_MAX);
         }
     }
 
@@ -294,9 +294,9 @@ impl World {
                 continue;
             }
             let person = &mut self.people[who];
-            person.shed += person.lane.expire(now).total() as u64;
-            let begun = person.lane.is_begun();
-            let whole: Vec<Vec<u8>> = person.lane.pieces().map(<[u8]>::to_vec).collect();
+            person.shed += person.queue.expire(now).total() as u64;
+            let begun = person.queue.is_begun();
+            let whole: Vec<Vec<u8>> = person.queue.pieces().map(<[u8]>::to_vec).collect();
             let is_full = self.kinds[who] == Kind::Slow && !begun && self.random.one_in(3);
             for (at, bytes) in whole.iter().enumerate() {
                 if at == 0 && begun {
@@ -306,19 +306,19 @@ impl World {
                 let (call, heard) = read(bytes);
                 assert_eq!(call, call_id(Self::room_of(who)), "its own call");
                 assert_ne!(heard.from, who, "never an echo");
-                assert!(now - heard.sent_at <= LANE_AGE_MS_MAX, "never late");
+                assert!(now - heard.sent_at <= QUEUE_AGE_MS_MAX, "never late");
                 let last = person.last.insert((heard.from, heard.stream), heard.seq);
                 assert!(last.is_none_or(|last| last < heard.seq), "in order, once");
                 if is_full {
                     // The socket takes the first half of the first frame.
-                    person.lane.advance(bytes.len() / 2);
+                    person.queue.advance(bytes.len() / 2);
                     break;
                 }
                 person.heard += 1;
             }
             if !is_full {
                 let all = whole.iter().map(Vec::len).sum();
-                assert_eq!(person.lane.advance(all), 0);
+                assert_eq!(person.queue.advance(all), 0);
             }
         }
     }
@@ -380,7 +380,7 @@ fn run(seed: u64, seconds: u64) -> (World, Vec<u64>) {
                 p.queued,
                 p.heard,
                 p.shed,
-                p.lane.len() as u64,
+                p.queue.len() as u64,
             ]
         })
         .collect();
@@ -441,7 +441,7 @@ fn four_hundred_participants() {
     let shed: u64 = of(Kind::Slow).map(|who| world.people[who].shed).sum();
     assert!(shed > 0, "somebody slept");
     for person in &world.people {
-        let waiting = person.lane.len() as u64;
+        let waiting = person.queue.len() as u64;
         assert_eq!(
             person.heard + person.shed + waiting,
             person.queued,

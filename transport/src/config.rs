@@ -5,7 +5,7 @@ use crate::driver::choice::Io;
 use crate::pages::PublicPages;
 use drover_engine::core::wake::Wake;
 use drover_engine::{Config, Directory};
-use drover_media::LaneLimit;
+use drover_media::QueueLimit;
 use drover_storage::Store;
 use std::io;
 use std::path::PathBuf;
@@ -62,11 +62,11 @@ impl RelayOptions {
     }
 
     /// What bounds a recipient's queue of MEDIA. Only calls without caps can carry video.
-    pub(crate) fn lane_limit(&self) -> LaneLimit {
+    pub(crate) fn queue_limit(&self) -> QueueLimit {
         if self.directory.calls().is_uncapped() {
-            LaneLimit::Lab
+            QueueLimit::Lab
         } else {
-            LaneLimit::Frames
+            QueueLimit::Frames
         }
     }
 }

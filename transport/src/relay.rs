@@ -399,7 +399,7 @@ impl Bound {
             wakes: options.wakes.clone(),
             outbound_limit: OutboundLimit::new(self.policy.outbound_bytes_max),
             policy: self.policy,
-            lane_limit: options.lane_limit(),
+            queue_limit: options.queue_limit(),
             peers: self.peers,
         });
         let auth_challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);

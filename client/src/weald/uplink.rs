@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use drover_media::limits::LANE_FRAMES_MAX;
+use drover_media::limits::QUEUE_FRAMES_MAX;
 use drover_media::{MonoTime, Unconfirmed};
 use drover_wire::weald::frame::{Frame, Wake};
 
@@ -61,7 +61,7 @@ impl Uplink {
         }
 
         let is_dropped = if self.unconfirmed.is_pausing() {
-            self.waiting.len() >= LANE_FRAMES_MAX
+            self.waiting.len() >= QUEUE_FRAMES_MAX
         } else {
             self.unconfirmed.is_holding()
         };

@@ -2,9 +2,9 @@
 
 use crate::cause::Cause;
 use crate::core::event::{ConnId, Ticket};
-use crate::core::outbox::{Outbound, Room};
+use crate::core::outbox::{Capacity, Outbound};
 use crate::core::refused::{ConnPhase, RefusedRequest};
-use crate::core::streams::{Lane, StreamNumber};
+use crate::core::streams::{StreamNumber, TrafficClass};
 use crate::core::wake::Wake;
 use crate::core::{Caller, Destination, Mail, Migration, Request, invariant};
 use bytes::Bytes;
@@ -54,23 +54,23 @@ impl<T: ConnectionEffects + StreamEffects + TenantEffects + StoreEffects + Threa
 
 /// What a shard can do with a connection.
 pub trait ConnectionEffects {
-    /// Free room in the connection's outbox; none if the connection is gone. A transport that is short of room first
+    /// Free capacity in the connection's outbox; none if the connection is gone. A transport that is short of room first
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
-    fn room(&mut self, conn: ConnId) -> Room;
+    fn capacity(&mut self, conn: ConnId) -> Capacity;
 
-    /// Queues messages in the durable lane of the connection's outbox, which drops nothing. Returns `false`, and queues
+    /// Queues messages in the durable queue of the connection's outbox, which drops nothing. Returns `false`, and queues
     /// nothing, if they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
 
-    /// Queues one framed MEDIA message in the connection's media lane ([`crate::core::outbox::Outbox::push_media`]). It
-    /// is sent ahead of the durable lane, or dropped. Does nothing if the connection is gone.
+    /// Queues one framed MEDIA message in the connection's media queue ([`crate::core::outbox::Outbox::push_media`]). It
+    /// is sent ahead of the durable queue, or dropped. Does nothing if the connection is gone.
     fn media(&mut self, conn: ConnId, message: &Bytes);
 
-    /// Asks for one [`crate::Event::Room`] once at least a quarter of the outbox is free.
-    fn watch_room(&mut self, conn: ConnId);
+    /// Asks for one [`crate::Event::Capacity`] once at least a quarter of the outbox is free.
+    fn watch_capacity(&mut self, conn: ConnId);
 
     /// Asks for one [`super::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
-    /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
+    /// is gone and the connection only stays open for its remaining input, [`crate::Event::Capacity`] comes instead.
     fn watch_written(&mut self, conn: ConnId);
 
     /// Closes the connection; no more of its messages are delivered. [`crate::Event::Closed`] follows. The operator
@@ -112,17 +112,17 @@ pub trait StreamEffects: ConnectionEffects {
     /// without streams.
     fn open_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _name: [u8; 32], _first: Outbound) {}
 
-    /// [`ConnectionEffects::room`] for one stream.
-    fn room_on(&mut self, conn: ConnId, _stream: StreamNumber) -> Room {
-        self.room(conn)
+    /// [`ConnectionEffects::capacity`] for one stream.
+    fn capacity_on(&mut self, conn: ConnId, _stream: StreamNumber) -> Capacity {
+        self.capacity(conn)
     }
 
     /// [`ConnectionEffects::send`] on one stream. Messages keep their order within a stream only.
-    fn send_on(&mut self, conn: ConnId, _stream: StreamNumber, _lane: Lane, out: Outbound) -> bool {
+    fn send_on(&mut self, conn: ConnId, _stream: StreamNumber, _class: TrafficClass, out: Outbound) -> bool {
         self.send(conn, out)
     }
 
-    /// Drops the messages queued for `stream`, except for [`Lane::Essential`], and restarts it with `first`. Returns
+    /// Drops the messages queued for `stream`, except for [`TrafficClass::Essential`], and restarts it with `first`. Returns
     /// `false` and does nothing if its messages travel on the connection itself, and not on a separate QUIC stream.
     fn restart_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _first: Outbound) -> bool {
         false

@@ -168,8 +168,8 @@ pub enum Event {
         /// The connection.
         conn: ConnId,
     },
-    /// The outbox has drained after [`watch_room`](crate::core::effects::ConnectionEffects::watch_room).
-    Room {
+    /// The outbox has drained after [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity).
+    Capacity {
         /// The connection.
         conn: ConnId,
     },

@@ -1,8 +1,8 @@
 //! One connection's bounded outbound queue (docs/internals/architecture.md). It does no I/O; the transport or the simulator drains
 //! it.
 //!
-//! It has two lanes, both in memory. The *durable* lane is so called because it drops nothing. It is bounded, and its
-//! free capacity is the outbox's *room*. The MEDIA lane ([`Lane`]) is short, drops its oldest message when full, and
+//! It has two queues, both in memory. The *durable* queue is so called because it drops nothing. It is bounded, and its
+//! free capacity is the outbox's capacity. The MEDIA queue ([`MediaQueue`]) is short, drops its oldest message when full, and
 //! goes first, waiting at most for the rest of one partly written message.
 //!
 //! The unit of queueing is a *run*: whole WebSocket binary messages, back to back in one refcounted buffer. All
@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use drover_common::time::MonoTime;
-use drover_media::{Drops, Lane, LaneLimit};
+use drover_media::{Drops, MediaQueue, QueueLimit};
 use drover_wire::ws;
 use std::collections::VecDeque;
 
@@ -44,29 +44,29 @@ pub struct Outbound {
 
 /// The free capacity of an outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct Capacity {
     /// The number of messages that still fit.
     pub messages: usize,
     /// The [`cost`] units that still fit.
     pub cost: usize,
 }
 
-impl Room {
+impl Capacity {
     /// No room at all.
-    pub const NONE: Room = Room { messages: 0, cost: 0 };
+    pub const NONE: Capacity = Capacity { messages: 0, cost: 0 };
     /// The room of an empty outbox.
-    pub const ALL: Room = Room {
+    pub const ALL: Capacity = Capacity {
         messages: MESSAGES_MAX,
         cost: COST_MAX,
     };
 
-    /// Whether at least a quarter of the outbox is free: what [`watch_room`](crate::core::effects::ConnectionEffects::watch_room) waits for.
+    /// Whether at least a quarter of the outbox is free: what [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity) waits for.
     pub fn is_quarter(self) -> bool {
         self.messages >= MESSAGES_MAX / 4 && self.cost >= COST_MAX / 4
     }
 
     /// Whether at least half of the outbox is free. With less, the transport writes to the socket before it answers
-    /// `ConnectionEffects::room`.
+    /// `ConnectionEffects::capacity`.
     pub fn is_half(self) -> bool {
         self.messages >= MESSAGES_MAX / 2 && self.cost >= COST_MAX / 2
     }
@@ -75,12 +75,12 @@ impl Room {
 /// The room that a partly written [`Outbound`] has already given back to its outbox, as a number of messages and a
 /// [`cost`].
 #[derive(Debug, Default)]
-struct ReleasedRoom {
+struct ReleasedCapacity {
     messages: usize,
     cost: usize,
 }
 
-/// One connection's outbound queue, with a durable lane and a MEDIA lane.
+/// One connection's outbound queue, with a durable queue and a MEDIA queue.
 #[derive(Debug, Default)]
 pub struct Outbox {
     runs: VecDeque<Outbound>,
@@ -88,56 +88,60 @@ pub struct Outbox {
     written: usize,
     /// How much of the first entry of `runs` no longer counts in `messages` and `cost`. It grows in proportion to the
     /// bytes of that entry that are written.
-    released: ReleasedRoom,
+    released: ReleasedCapacity,
     /// The number of queued messages that count against `MESSAGES_MAX`.
     messages: usize,
     /// The total cost of those messages, which counts against `COST_MAX`.
     cost: usize,
-    /// The MEDIA lane, which is allocated when MEDIA is first queued.
-    media: Option<Box<Lane>>,
+    /// The MEDIA queue, which is allocated when MEDIA is first queued.
+    media: Option<Box<MediaQueue>>,
 }
 
 impl Outbox {
-    /// The free capacity. A queued [`Outbound`] releases its room message by message as it is written, so a slow peer
+    /// The free capacity. A queued [`Outbound`] releases its capacity message by message as it is written, so a slow peer
     /// shows progress without first reading megabytes.
-    pub fn room(&self) -> Room {
-        Room {
+    pub fn capacity(&self) -> Capacity {
+        Capacity {
             messages: MESSAGES_MAX.saturating_sub(self.messages),
             cost: COST_MAX.saturating_sub(self.cost),
         }
     }
 
-    /// Whether nothing waits in either lane.
+    /// Whether nothing waits in either queue.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty() && self.waiting_media().is_none()
     }
 
-    /// The media lane, if anything waits in it.
-    fn waiting_media(&self) -> Option<&Lane> {
-        self.media.as_deref().filter(|lane| !lane.is_empty())
+    /// The media queue, if anything waits in it.
+    fn waiting_media(&self) -> Option<&MediaQueue> {
+        self.media
+            .as_deref()
+            .filter(|media_queue| !media_queue.is_empty())
     }
 
-    /// Whether anything waits in the durable lane.
+    /// Whether anything waits in the durable queue.
     #[inline]
     pub fn has_durable(&self) -> bool {
         !self.runs.is_empty()
     }
 
-    /// Whether marked video waits, even if it is [held back](Lane::share_path).
+    /// Whether marked video waits, even if it is [held back](MediaQueue::share_path).
     #[inline]
     pub fn has_video(&self) -> bool {
-        self.media.as_ref().is_some_and(|lane| lane.has_video())
+        self.media
+            .as_ref()
+            .is_some_and(|media_queue| media_queue.has_video())
     }
 
-    /// Calls [`Lane::share_path`] for the MEDIA lane, if there is one.
+    /// Calls [`MediaQueue::share_path`] for the MEDIA queue, if there is one.
     #[inline]
     pub fn share_path(&mut self, written_bytes: usize, do_stored_wait: bool) {
-        if let Some(lane) = &mut self.media {
-            lane.share_path(written_bytes, do_stored_wait);
+        if let Some(media_queue) = &mut self.media {
+            media_queue.share_path(written_bytes, do_stored_wait);
         }
     }
 
-    /// Whether the outbox has a MEDIA lane, which it gets with its first MEDIA frame.
+    /// Whether the outbox has a MEDIA queue, which it gets with its first MEDIA frame.
     pub fn carries_media(&self) -> bool {
         self.media.is_some()
     }
@@ -149,28 +153,30 @@ impl Outbox {
 
     /// Drops MEDIA that is too old to send. Call it before [`Outbox::pieces`].
     pub fn expire_media(&mut self, mono: MonoTime) -> Drops {
-        self.media.as_mut().map_or(Drops::NONE, |lane| lane.expire(mono))
+        self.media
+            .as_mut()
+            .map_or(Drops::NONE, |media_queue| media_queue.expire(mono))
     }
 
-    /// Clears the way for the durable lane's messages until [`Self::share_path`] ([`Lane::give_way`]), if it has any. Returns the
+    /// Clears the way for the durable queue's messages until [`Self::share_path`] ([`MediaQueue::give_way`]), if it has any. Returns the
     /// frames that were dropped for that.
     pub fn give_way(&mut self) -> Drops {
         match &mut self.media {
-            Some(lane) if !self.runs.is_empty() => lane.give_way(),
+            Some(media_queue) if !self.runs.is_empty() => media_queue.give_way(),
             _ => Drops::NONE,
         }
     }
 
-    /// The MEDIA lane, if the outbox [has one](Self::carries_media).
+    /// The MEDIA queue, if the outbox [has one](Self::carries_media).
     #[inline]
-    pub fn lane(&mut self) -> Option<&mut Lane> {
+    pub fn media_queue(&mut self) -> Option<&mut MediaQueue> {
         self.media.as_deref_mut()
     }
 
-    /// Queues the messages of `out` in the durable lane if all of them fit. Returns whether they did.
+    /// Queues the messages of `out` in the durable queue if all of them fit. Returns whether they did.
     pub fn push(&mut self, out: Outbound) -> bool {
-        let room = self.room();
-        if out.messages as usize > room.messages || out.cost as usize > room.cost {
+        let capacity = self.capacity();
+        if out.messages as usize > capacity.messages || out.cost as usize > capacity.cost {
             return false;
         }
         self.force(out);
@@ -203,7 +209,7 @@ impl Outbox {
 
         begun
             .into_iter()
-            .chain(media.into_iter().flat_map(Lane::pieces))
+            .chain(media.into_iter().flat_map(MediaQueue::pieces))
             .chain(rest)
     }
 
@@ -236,14 +242,14 @@ impl Outbox {
             let lead = self.lead().min(bytes);
             self.advance_durable(lead);
             bytes -= lead;
-            if let Some(lane) = &mut self.media {
-                bytes = lane.advance(bytes);
+            if let Some(media_queue) = &mut self.media {
+                bytes = media_queue.advance(bytes);
             }
         }
         self.advance_durable(bytes);
     }
 
-    /// Takes `bytes` written bytes off the front of the durable lane, and releases their room.
+    /// Takes `bytes` written bytes off the front of the durable queue, and releases their capacity.
     fn advance_durable(&mut self, mut bytes: usize) {
         if bytes == 0 {
             return;
@@ -268,7 +274,7 @@ impl Outbox {
             bytes -= left;
             self.release_up_to(messages, cost);
             self.written = 0;
-            self.released = ReleasedRoom::default();
+            self.released = ReleasedCapacity::default();
             self.runs.pop_front();
         }
 
@@ -284,7 +290,7 @@ impl Outbox {
     fn release_up_to(&mut self, messages: usize, cost: usize) {
         self.messages -= messages - self.released.messages;
         self.cost -= cost - self.released.cost;
-        self.released = ReleasedRoom { messages, cost };
+        self.released = ReleasedCapacity { messages, cost };
     }
 
     /// Discards everything queued. With `keep_partial`, the rest of a partly written run stays, so that the peer does not
@@ -296,8 +302,8 @@ impl Outbox {
             None
         };
 
-        if let Some(lane) = &mut self.media {
-            lane.clear(keep_partial);
+        if let Some(media_queue) = &mut self.media {
+            media_queue.clear(keep_partial);
         }
         self.runs.clear();
         self.messages = 0;
@@ -311,29 +317,29 @@ impl Outbox {
             }
             None => {
                 self.written = 0;
-                self.released = ReleasedRoom::default();
+                self.released = ReleasedCapacity::default();
             }
         }
     }
 
-    /// Whether anything waits in the MEDIA lane.
+    /// Whether anything waits in the MEDIA queue.
     #[inline]
     pub fn has_media(&self) -> bool {
         self.waiting_media().is_some()
     }
 
-    /// What waits in the MEDIA lane, in order. It is for a writer that takes only whole messages, since a partly
+    /// What waits in the MEDIA queue, in order. It is for a writer that takes only whole messages, since a partly
     /// written one is included whole.
     pub fn media(&self) -> impl Iterator<Item = &Bytes> + Clone {
-        self.media.as_deref().into_iter().flat_map(Lane::messages)
+        self.media.as_deref().into_iter().flat_map(MediaQueue::messages)
     }
 
-    /// Chooses what bounds the MEDIA lane. From then on, the outbox [carries media](Outbox::carries_media).
-    pub fn limit_media(&mut self, limit: LaneLimit) {
+    /// Chooses what bounds the MEDIA queue. From then on, the outbox [carries media](Outbox::carries_media).
+    pub fn limit_media(&mut self, limit: QueueLimit) {
         self.media.get_or_insert_default().set_limit(limit);
     }
 
-    /// Queues a message ahead of the MEDIA lane and the durable lane. It does not count against the outbox's
+    /// Queues a message ahead of the MEDIA queue and the durable queue. It does not count against the outbox's
     /// limits, and is never dropped to make room.
     pub fn put_first(&mut self, message: Bytes) {
         self.media.get_or_insert_default().put_first(message);
@@ -342,13 +348,13 @@ impl Outbox {
     /// The number of bytes to write until every message queued with [`Self::put_first`] is out, or 0 if there
     /// is no such message.
     pub fn first_bytes(&self) -> usize {
-        match self.waiting_media().map_or(0, Lane::first_bytes) {
+        match self.waiting_media().map_or(0, MediaQueue::first_bytes) {
             0 => 0,
             bytes => self.lead() + bytes,
         }
     }
 
-    /// Lets short runs at the front of the durable lane overtake MEDIA, by queueing them with `put_first`. It
+    /// Lets short runs at the front of the durable queue overtake MEDIA, by queueing them with `put_first`. It
     /// stops before the bytes that go first ([`Self::first_bytes`]) would exceed `bytes_max`. Does nothing
     /// while the first run is partly written.
     pub fn advance_short_runs(&mut self, bytes_max: usize) {
@@ -381,21 +387,21 @@ mod tests {
         let mut outbox = Outbox::default();
         assert!(outbox.push(run(10, 1_000, 5_000)) && outbox.push(run(1, 100, 300)));
         outbox.advance(99);
-        assert_eq!(outbox.room().messages, MESSAGES_MAX - 11);
+        assert_eq!(outbox.capacity().messages, MESSAGES_MAX - 11);
         outbox.advance(1);
         assert_eq!(
-            (outbox.room().messages, outbox.room().cost),
+            (outbox.capacity().messages, outbox.capacity().cost),
             (MESSAGES_MAX - 10, COST_MAX - 4_800)
         );
         outbox.advance(850);
-        assert_eq!(outbox.room().messages, MESSAGES_MAX - 2);
+        assert_eq!(outbox.capacity().messages, MESSAGES_MAX - 2);
         outbox.advance(100); // into the second run, a single message
         assert_eq!(
-            (outbox.room().messages, outbox.room().cost),
+            (outbox.capacity().messages, outbox.capacity().cost),
             (MESSAGES_MAX - 1, COST_MAX - 300)
         );
         outbox.advance(50);
-        assert_eq!(outbox.room(), Room::ALL);
+        assert_eq!(outbox.capacity(), Capacity::ALL);
     }
 
     /// The bytes that a socket receives in `pieces` writes of at most `chunk` bytes.
@@ -445,7 +451,7 @@ mod tests {
                 expected.extend(durable[whole..].concat());
                 assert_eq!(got, expected, "chunk {chunk}, after {before}");
                 assert!(outbox.is_empty());
-                assert_eq!(outbox.room(), Room::ALL);
+                assert_eq!(outbox.capacity(), Capacity::ALL);
             }
         }
     }
@@ -463,7 +469,7 @@ mod tests {
             outbox.push_media(MonoTime::ZERO, message(9, 50).into()).total(),
             1
         );
-        assert_eq!(outbox.room(), Room::ALL);
+        assert_eq!(outbox.capacity(), Capacity::ALL);
         written(&mut outbox, 10, 1);
         outbox.clear(true);
         assert_eq!(written(&mut outbox, 100, 1).len(), 42, "the rest of the first");
@@ -480,12 +486,12 @@ mod tests {
         outbox.push(run(1, 100, 300));
         outbox.advance(500);
         outbox.clear(true);
-        assert_eq!(outbox.room().messages, MESSAGES_MAX - 5);
+        assert_eq!(outbox.capacity().messages, MESSAGES_MAX - 5);
         outbox.advance(500);
-        assert_eq!(outbox.room(), Room::ALL);
+        assert_eq!(outbox.capacity(), Capacity::ALL);
         outbox.push(run(4, 40, 400));
         outbox.advance(20);
         outbox.clear(false);
-        assert!(outbox.is_empty() && outbox.room() == Room::ALL);
+        assert!(outbox.is_empty() && outbox.capacity() == Capacity::ALL);
     }
 }

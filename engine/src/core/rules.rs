@@ -120,8 +120,8 @@ pub trait Rules: Send {
         fx.close(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
     }
 
-    /// The outbox has room after [`watch_room`](crate::core::effects::ConnectionEffects::watch_room).
-    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+    /// The outbox has room after [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity).
+    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// What was queued before [`watch_written`](crate::core::effects::ConnectionEffects::watch_written) has been handed to the kernel.
     fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}

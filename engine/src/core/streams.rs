@@ -4,7 +4,7 @@
 //! A *stream* here is a sequence of outbound messages that the protocol names with a `StreamNumber`. When the peer
 //! falls too far behind, the protocol may *restart* a stream (`StreamEffects::restart_stream`), which drops its backlog.
 
-use super::outbox::{COST_MAX, MESSAGES_MAX, Outbound, Room, cost};
+use super::outbox::{COST_MAX, Capacity, MESSAGES_MAX, Outbound, cost};
 use bytes::Bytes;
 use drover_wire::ws;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ pub struct StreamNumber(pub u32);
 /// The class of a message on an outbound stream. It decides whether the message may be dropped with the stream's
 /// backlog, and whether it may begin a separate QUIC stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum TrafficClass {
     /// A newly arrived message, which `StreamEffects::restart_stream` drops. If the earlier messages with its `StreamNumber`
     /// were sent among the connection's other messages, the transport may move to a separate QUIC stream, starting with
     /// this one.
@@ -30,7 +30,7 @@ pub enum Lane {
     /// message with its `StreamNumber`.
     Replay,
     /// A message that the peer could not fetch again if it were lost. `StreamEffects::restart_stream` keeps it, and messages
-    /// of the other lanes cannot take its room in the queue.
+    /// of the other traffic classes cannot take its capacity in the queue.
     Essential,
 }
 
@@ -40,8 +40,8 @@ pub enum Lane {
 /// caller stores it, and the methods keep it up to date.
 #[derive(Debug, Default)]
 pub struct StreamQueue {
-    messages: VecDeque<(Bytes, Lane)>,
-    /// The number of messages in [`Lane::Essential`].
+    messages: VecDeque<(Bytes, TrafficClass)>,
+    /// The number of messages in [`TrafficClass::Essential`].
     essentials: usize,
     cost: usize,
 }
@@ -50,11 +50,11 @@ impl StreamQueue {
     /// The queue's free capacity. `shared` is the cost of all queues of the connection, this one included, which
     /// [`SHARED_COST_MAX`] limits. A queue may take at most two thirds of what the other queues leave of that limit, so
     /// stalled streams never use all of it.
-    pub fn room(&self, shared: usize) -> Room {
+    pub fn capacity(&self, shared: usize) -> Capacity {
         // The other queues leave `cost + shared_room`. Two thirds of that, less the `cost` that this queue holds
         // already, is `(2 * shared_room - cost) / 3`.
         let shared_room = SHARED_COST_MAX.saturating_sub(shared);
-        Room {
+        Capacity {
             messages: MESSAGES_MAX.saturating_sub(self.messages.len()),
             cost: (2 * shared_room).saturating_sub(self.cost) / 3,
         }
@@ -62,15 +62,15 @@ impl StreamQueue {
 
     /// Queues the messages of `out` if all of them fit, and returns whether they did. `shared` is the total cost of all
     /// queues of the connection, which this updates.
-    pub fn push(&mut self, mut out: Outbound, lane: Lane, shared: &mut usize) -> bool {
-        let room = match lane {
-            Lane::Live | Lane::Replay => self.room(*shared),
-            Lane::Essential => Room {
+    pub fn push(&mut self, mut out: Outbound, class: TrafficClass, shared: &mut usize) -> bool {
+        let capacity = match class {
+            TrafficClass::Live | TrafficClass::Replay => self.capacity(*shared),
+            TrafficClass::Essential => Capacity {
                 messages: MESSAGES_MAX - self.essentials,
                 cost: SHARED_COST_MAX.saturating_sub(*shared),
             },
         };
-        if out.messages as usize > room.messages || out.cost as usize > room.cost {
+        if out.messages as usize > capacity.messages || out.cost as usize > capacity.cost {
             return false;
         }
 
@@ -78,38 +78,39 @@ impl StreamQueue {
             let message = out.bytes.split_to(ws::message_len(&out.bytes));
             self.cost += cost(message.len());
             *shared += cost(message.len());
-            if lane == Lane::Essential {
+            if class == TrafficClass::Essential {
                 self.essentials += 1;
             }
-            self.messages.push_back((message, lane));
+            self.messages.push_back((message, class));
         }
         true
     }
 
     /// The oldest message.
-    pub fn front(&self) -> Option<&(Bytes, Lane)> {
+    pub fn front(&self) -> Option<&(Bytes, TrafficClass)> {
         self.messages.front()
     }
 
     /// Takes the oldest message, and subtracts its cost from `shared`, the total of the connection's queues.
-    pub fn pop(&mut self, shared: &mut usize) -> Option<(Bytes, Lane)> {
-        let (message, lane) = self.messages.pop_front()?;
+    pub fn pop(&mut self, shared: &mut usize) -> Option<(Bytes, TrafficClass)> {
+        let (message, class) = self.messages.pop_front()?;
         self.cost -= cost(message.len());
         *shared -= cost(message.len());
-        if lane == Lane::Essential {
+        if class == TrafficClass::Essential {
             self.essentials -= 1;
         }
 
         if self.messages.is_empty() {
             self.messages.shrink_to(4);
         }
-        Some((message, lane))
+        Some((message, class))
     }
 
-    /// Drops the backlog of a stream that is being restarted, except for the messages in `Lane::Essential`. Subtracts
+    /// Drops the backlog of a stream that is being restarted, except for the messages in `TrafficClass::Essential`. Subtracts
     /// the dropped cost from `shared`, the total of the connection's queues.
     pub fn restart(&mut self, shared: &mut usize) {
-        self.messages.retain(|(_, lane)| *lane == Lane::Essential);
+        self.messages
+            .retain(|(_, class)| *class == TrafficClass::Essential);
         let kept = self.messages.iter().map(|(message, _)| cost(message.len())).sum();
         *shared -= self.cost - kept;
         self.cost = kept;
@@ -120,7 +121,7 @@ impl StreamQueue {
 mod tests {
     use super::*;
 
-    fn fill(queue: &mut StreamQueue, len: usize, lane: Lane, shared: &mut usize) -> usize {
+    fn fill(queue: &mut StreamQueue, len: usize, class: TrafficClass, shared: &mut usize) -> usize {
         let (bytes, _) = super::super::Inbound::from(Bytes::from(vec![0; len])).into_framed();
         let out = Outbound {
             bytes,
@@ -128,16 +129,22 @@ mod tests {
             cost: cost(len) as u32,
         };
         (0..)
-            .take_while(|_| queue.push(out.clone(), lane, shared))
+            .take_while(|_| queue.push(out.clone(), class, shared))
             .count()
     }
 
     #[test]
     fn a_restart_keeps_essential_messages_only() {
         let (mut queue, mut shared) = (StreamQueue::default(), 0);
-        assert_eq!(queue.room(shared), Room::ALL);
-        assert_eq!(fill(&mut queue, 10, Lane::Live, &mut shared), MESSAGES_MAX);
-        assert_eq!(fill(&mut queue, 20, Lane::Essential, &mut shared), MESSAGES_MAX);
+        assert_eq!(queue.capacity(shared), Capacity::ALL);
+        assert_eq!(
+            fill(&mut queue, 10, TrafficClass::Live, &mut shared),
+            MESSAGES_MAX
+        );
+        assert_eq!(
+            fill(&mut queue, 20, TrafficClass::Essential, &mut shared),
+            MESSAGES_MAX
+        );
         queue.restart(&mut shared);
         let kept: Vec<_> = std::iter::from_fn(|| Some(queue.pop(&mut shared)?.0.len())).collect();
         assert_eq!((kept, shared), (vec![22; MESSAGES_MAX], 0));
@@ -147,9 +154,21 @@ mod tests {
     fn stalled_streams_share_one_bound_and_leave_room() {
         let mut shared = 0;
         for _ in 0..256 {
-            fill(&mut StreamQueue::default(), 100_000, Lane::Live, &mut shared);
+            fill(
+                &mut StreamQueue::default(),
+                100_000,
+                TrafficClass::Live,
+                &mut shared,
+            );
         }
         assert!((COST_MAX..SHARED_COST_MAX).contains(&shared));
-        assert!(fill(&mut StreamQueue::default(), 1_000, Lane::Live, &mut shared) > 20);
+        assert!(
+            fill(
+                &mut StreamQueue::default(),
+                1_000,
+                TrafficClass::Live,
+                &mut shared
+            ) > 20
+        );
     }
 }

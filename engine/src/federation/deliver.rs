@@ -7,7 +7,7 @@ use super::records::{self, Change, JOURNAL, READ_BYTES_MAX, Record};
 use super::session::{Reply, State};
 use super::submit::Refusal;
 use super::{Hub, Purpose};
-use crate::core::outbox::{Outbound, Room};
+use crate::core::outbox::{Capacity, Outbound};
 use crate::core::{Cause, ConnId, Effects, Now, RefusedRequest, Request, outbox};
 use drover_common::time::WallTime;
 use drover_storage::{StoreError, log};
@@ -21,7 +21,7 @@ const TEXT_FRAME: u8 = 0x81;
 
 /// The frames for one connection in one turn.
 struct FrameBatch {
-    room: Room,
+    capacity: Capacity,
     bytes: Vec<u8>,
     messages: usize,
     cost: usize,
@@ -38,7 +38,7 @@ impl FrameBatch {
         write(&mut self.scratch);
 
         let cost = self.cost + outbox::cost(self.scratch.len());
-        self.full |= self.messages == self.room.messages || cost > self.room.cost;
+        self.full |= self.messages == self.capacity.messages || cost > self.capacity.cost;
         if self.full {
             return false;
         }
@@ -81,7 +81,7 @@ impl Hub {
             return;
         };
         let mut run = FrameBatch {
-            room: fx.room(conn),
+            capacity: fx.capacity(conn),
             bytes: Vec::new(),
             messages: 0,
             cost: 0,
@@ -141,9 +141,9 @@ impl Hub {
                 // The hub cannot finish stopping until its connections are gone, so a slow reader gets a short
                 // deadline.
                 self.close_soon(now, conn);
-                fx.watch_room(conn);
+                fx.watch_capacity(conn);
             }
-            _ if run.full => fx.watch_room(conn),
+            _ if run.full => fx.watch_capacity(conn),
             _ => {}
         }
     }

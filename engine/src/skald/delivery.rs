@@ -62,7 +62,7 @@ impl Namespace {
         let is_online = recipient.conn.is_some();
 
         if message.live {
-            if !is_online || !queue.has_live_room() {
+            if !is_online || !queue.has_live_capacity() {
                 // This only reports the refusal to the operator.
                 cx.fx.refused(conn, RefusedRequest::new(Cause::RecipientOffline));
                 cx.reply(
@@ -146,7 +146,7 @@ impl Namespace {
     /// Stores and sends what is due in a member's queue, and asks the transport to report when the sent messages have
     /// been written. Disconnects the member if too much waits for its socket.
     pub(super) fn flush(&mut self, at: usize, cx: &mut Context) {
-        let outbox_has_room = self.advance(at, cx);
+        let outbox_has_capacity = self.advance(at, cx);
         let member = &mut self.members[at];
         member.dirty = false;
 
@@ -164,7 +164,7 @@ impl Namespace {
             if bytes > MEMBER_BACKED_UP_BYTES_MAX && cx.shard.backed_up_bytes > SHARD_BACKED_UP_BYTES_MAX {
                 self.close(conn, End::SlowReader, cx);
             }
-        } else if member.queue.sent() > 0 || !outbox_has_room {
+        } else if member.queue.sent() > 0 || !outbox_has_capacity {
             // `sent` counts the runs (groups of messages) that await the `written` event. That event also resumes
             // sending, so it is needed even if a full outbox took none.
             member.writing = Some(WatchedWrite {

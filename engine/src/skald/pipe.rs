@@ -191,7 +191,7 @@ impl Context<'_> {
         }
 
         // The cost is the message's charge against the peer's outbox, and includes the read buffer that it keeps
-        // allocated. `watch_room` waits only for a quarter of the outbox, so a higher cost might still not fit then.
+        // allocated. `watch_capacity` waits only for a quarter of the outbox, so a higher cost might still not fit then.
         let cost = (len + READ_BUFFER_BYTES).min(outbox::COST_MAX / 4) as u32;
         end.held = Some(Outbound {
             bytes: message.into_framed().0,
@@ -210,7 +210,7 @@ impl Context<'_> {
         let message = end.held.clone()?;
 
         if !self.fx.send(peer, message) {
-            self.fx.watch_room(peer);
+            self.fx.watch_capacity(peer);
             return None;
         }
         self.pipe_end(conn)?.held = None;

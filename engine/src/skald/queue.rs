@@ -159,7 +159,7 @@ impl Queue {
         self.live_cost + self.unannounced_bytes
     }
 
-    pub(super) fn has_live_room(&self) -> bool {
+    pub(super) fn has_live_capacity(&self) -> bool {
         self.live_cost < LIVE_COST_MAX
     }
 

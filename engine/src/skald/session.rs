@@ -269,7 +269,7 @@ impl Context<'_> {
                 break;
             };
             if !self.fx.send(conn, reply) {
-                self.fx.watch_room(conn);
+                self.fx.watch_capacity(conn);
                 break;
             }
             connection.replies.pop();

@@ -163,16 +163,16 @@ impl Session {
     }
 
     /// Encodes the session's replies into `run`, the frames for the next send. It goes in order, and stops when `run`
-    /// has `room` messages or a push still awaits its outcome.
+    /// has `capacity` messages or a push still awaits its outcome.
     fn send_replies(
         &mut self,
         conn: ConnId,
         run: &mut FrameBatch,
-        room: usize,
+        capacity: usize,
         metrics: &Metrics,
         fx: &mut dyn Effects,
     ) {
-        while run.messages < room
+        while run.messages < capacity
             && let Some(reply) = self.replies.front()
         {
             match *reply {
@@ -398,7 +398,7 @@ impl TrueSeal {
         session.is_dirty = false;
 
         let mut run = FrameBatch::default();
-        let room = fx.room(conn).messages;
+        let capacity = fx.capacity(conn).messages;
         let mut is_loading = false;
         if let Some(receiver) = &mut session.receiver {
             let key = receiver.key;
@@ -412,7 +412,7 @@ impl TrueSeal {
             // While this node's lease is overdue, another node may have taken the inbox over.
             let may_deliver = !self.placement.is_lapsed();
             // A page of blobs may need almost the whole outbox, so it is sent only when the outbox is empty.
-            if room == MESSAGES_MAX && may_deliver {
+            if capacity == MESSAGES_MAX && may_deliver {
                 receiver.send_page(now, inbox, &mut run);
                 self.metrics.delivered.add(run.messages as u64);
             }
@@ -422,7 +422,7 @@ impl TrueSeal {
             }
         }
 
-        session.send_replies(conn, &mut run, room, &self.metrics, fx);
+        session.send_replies(conn, &mut run, capacity, &self.metrics, fx);
         let FrameBatch { bytes, messages } = run;
         if messages > 0 {
             fx.send(
@@ -444,7 +444,7 @@ impl TrueSeal {
 
         // Queued output is watched for a stall. A push session ends at a fixed deadline anyway, so it is watched only
         // when its outbox is full.
-        let queued = MESSAGES_MAX - room + messages;
+        let queued = MESSAGES_MAX - capacity + messages;
         if queued == MESSAGES_MAX || (queued > 0 && session.receiver.is_some()) {
             // A new backlog starts with what was in the outbox already. New or not, it grows by what was just sent.
             let before = Backlog {
@@ -490,7 +490,7 @@ impl TrueSeal {
 
         // `flush` adds to the backlog, and `written` clears it once the outbox has drained.
         if let Some(backlog) = &mut session.backlog {
-            let unsent = MESSAGES_MAX - fx.room(conn).messages;
+            let unsent = MESSAGES_MAX - fx.capacity(conn).messages;
             let has_progressed = unsent < backlog.messages;
             if has_progressed {
                 *backlog = Backlog {

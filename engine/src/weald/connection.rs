@@ -301,7 +301,7 @@ pub(crate) struct Replay {
     pub(crate) was_page_full: bool,
     /// The messages and bytes that the backfill may still send, with those of its earlier store reads deducted. `None`
     /// during the first read, when it is not computed yet.
-    pub(crate) allowance: Option<crate::core::outbox::Room>,
+    pub(crate) allowance: Option<crate::core::outbox::Capacity>,
 }
 
 /// The phase of a [`Replay`].
@@ -331,7 +331,7 @@ pub(crate) struct Recon {
     pub(crate) settled: usize,
     /// How many more messages and bytes this RECON round may push, after its earlier store reads. `None` during the
     /// first read.
-    pub(crate) allowance: Option<crate::core::outbox::Room>,
+    pub(crate) allowance: Option<crate::core::outbox::Capacity>,
     /// The byte limit of the current store read, which fetches one page of the `missing` envelopes.
     pub(crate) page_bytes: usize,
     /// How many envelopes the current store read has asked for.

@@ -168,11 +168,11 @@ pub(crate) fn push_heads(envelope_bytes: usize, buffer: &mut Vec<u8>) {
     push_head(envelope_bytes, buffer);
 }
 
-/// Pops up to `room` SEND_ACKs from the front of the queue, and encodes them back to back in one buffer. It takes only
+/// Pops up to `capacity` SEND_ACKs from the front of the queue, and encodes them back to back in one buffer. It takes only
 /// those whose write batch has ended, that is, has a number of at most `done`.
-pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Outbound {
+pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, capacity: usize) -> Outbound {
     let due_acks = || {
-        replies.due(done).take(room).map_while(|reply| match reply {
+        replies.due(done).take(capacity).map_while(|reply| match reply {
             Queued::Ack { hash, seq } => Some((hash, *seq)),
             _ => None,
         })

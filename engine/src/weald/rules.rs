@@ -286,9 +286,9 @@ impl Rules for Weald {
         session.active_at = now.mono;
         session.answer_by = None;
 
-        // If the outbox is short of room, `fx.room` first writes to the socket, so a second attempt can succeed.
+        // If the outbox is short of room, `fx.capacity` first writes to the socket, so a second attempt can succeed.
         let is_sent =
-            fx.send(conn, out.clone()) || (fx.room(conn).messages > 0 && fx.send(conn, out.clone()));
+            fx.send(conn, out.clone()) || (fx.capacity(conn).messages > 0 && fx.send(conn, out.clone()));
         if !is_sent {
             self.reply(conn, out, fx);
         }
@@ -325,7 +325,7 @@ impl Rules for Weald {
     }
 
     fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.room(now, conn, fx);
+        self.capacity(now, conn, fx);
     }
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
@@ -372,9 +372,9 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn room(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.on_room(conn, fx);
+        self.on_capacity(conn, fx);
         self.settle(fx);
     }
 

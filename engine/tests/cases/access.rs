@@ -587,7 +587,7 @@ fn full_queue_does_not_save_a_revoked_device() {
     w.subscribe(c, group(1), 0);
     w.stop_reading(c, 0);
     w.fill(admin, group(1), 300);
-    assert_eq!(w.room(c).messages, 0);
+    assert_eq!(w.capacity(c).messages, 0);
     // The device also has requests waiting for an answer.
     for n in 0..20 {
         w.push(c, send(group(1), &[n]));

@@ -830,7 +830,7 @@ fn call_frames_are_queued_in_order_and_shed() {
         w.push(c[0], send(group(1), &distinct(n)));
     }
     w.got(c[0]);
-    assert_eq!(w.room(c[1]).messages, 0);
+    assert_eq!(w.capacity(c[1]).messages, 0);
     w.say(c[0], offer(CALL));
     assert_eq!(w.metrics[0].live_shed.get(), 1);
     assert_eq!(

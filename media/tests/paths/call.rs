@@ -3,7 +3,7 @@
 use crate::way::{HEADER_BYTES, Shape, Way};
 use drover_common::time::MonoTime;
 use drover_media::Unconfirmed;
-use drover_media::limits::LANE_AGE_MS_MAX;
+use drover_media::limits::QUEUE_AGE_MS_MAX;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ const PING_BYTES: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Sender {
-    /// The relay, which keeps a frame for up to [`LANE_AGE_MS_MAX`] and acts whenever it can.
+    /// The relay, which keeps a frame for up to [`QUEUE_AGE_MS_MAX`] and acts whenever it can.
     Relay { speakers: u64 },
     /// A client library, which keeps frames only during a pause and acts when it is given a frame.
     Client,
@@ -133,7 +133,7 @@ impl Call {
             } else if is_client || waiting_ms.is_empty() {
                 continue;
             }
-            waiting_ms.retain(|at_ms| now_ms <= at_ms + LANE_AGE_MS_MAX);
+            waiting_ms.retain(|at_ms| now_ms <= at_ms + QUEUE_AGE_MS_MAX);
             unconfirmed.advance(now);
 
             let has_ping = unconfirmed.wants_ping(now);

@@ -123,8 +123,8 @@ impl Conn {
             };
             let mut taken = 0;
             for slice in self.outbox.pieces().take(16) {
-                let room = max.saturating_sub(self.socket.len());
-                let part = slice.len().min(room);
+                let capacity = max.saturating_sub(self.socket.len());
+                let part = slice.len().min(capacity);
                 self.socket.extend_from_slice(&slice[..part]);
                 taken += part;
                 if part < slice.len() {

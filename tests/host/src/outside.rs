@@ -9,7 +9,7 @@ use drover_engine::MonoTime;
 use drover_engine::core::effects::{
     ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
 };
-use drover_engine::core::outbox::{Outbound, Room};
+use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
     CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
@@ -74,7 +74,7 @@ pub(crate) struct Outside {
     pub closed: VecDeque<usize>,
     pub moving: VecDeque<usize>,
     pub resumed: VecDeque<usize>,
-    pub roomy: VecDeque<usize>,
+    pub with_capacity: VecDeque<usize>,
     pub written: VecDeque<usize>,
     /// Devices to be woken.
     pub wakes: Vec<Wake>,
@@ -158,9 +158,9 @@ impl Outside {
 
         self.media_shed += conn.outbox.expire_media(mono).total();
         let moved = conn.flush();
-        if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.room().is_quarter() {
+        if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.capacity().is_quarter() {
             conn.watched = false;
-            self.roomy.push_back(at);
+            self.with_capacity.push_back(at);
         }
         if conn.awaits_written && conn.outbox.is_empty() {
             conn.awaits_written = false;
@@ -238,16 +238,16 @@ impl View<'_> {
 }
 
 impl ConnectionEffects for View<'_> {
-    fn room(&mut self, id: ConnId) -> Room {
+    fn capacity(&mut self, id: ConnId) -> Capacity {
         let Some((at, conn)) = self.open(id) else {
-            return Room::NONE;
+            return Capacity::NONE;
         };
-        let room = conn.outbox.room();
-        if room.is_half() {
-            return room;
+        let capacity = conn.outbox.capacity();
+        if capacity.is_half() {
+            return capacity;
         }
         self.out.flush(at, self.mono);
-        self.out.conns[at].outbox.room()
+        self.out.conns[at].outbox.capacity()
     }
 
     fn send(&mut self, id: ConnId, out: Outbound) -> bool {
@@ -267,7 +267,7 @@ impl ConnectionEffects for View<'_> {
         }
     }
 
-    fn watch_room(&mut self, id: ConnId) {
+    fn watch_capacity(&mut self, id: ConnId) {
         if let Some((_, conn)) = self.open(id) {
             (conn.watched, conn.dirty) = (true, true);
         }
@@ -299,7 +299,7 @@ impl ConnectionEffects for View<'_> {
 
     fn ping(&mut self, id: ConnId) {
         if let Some((_, conn)) = self.open(id)
-            && conn.outbox.room().messages > 0
+            && conn.outbox.capacity().messages > 0
         {
             conn.outbox.force(Outbound {
                 bytes: Bytes::from_static(&[PING, 0]),

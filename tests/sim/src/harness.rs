@@ -172,8 +172,8 @@ pub trait Scenario {
 
     /// Queues the engine's messages; returns whether they fit. The default passes each through [`Scenario::outbound`].
     fn queue(&mut self, line: Line, mut out: Outbound, host: &mut Host) -> bool {
-        let room = host.net.conns[line].outbox.room();
-        if out.messages as usize > room.messages || out.cost as usize > room.cost {
+        let capacity = host.net.conns[line].outbox.capacity();
+        if out.messages as usize > capacity.messages || out.cost as usize > capacity.cost {
             return false;
         }
 
@@ -189,7 +189,7 @@ pub trait Scenario {
         out.bytes.is_empty() || host.net.push(line, out)
     }
 
-    /// Queues a message in the media lane of a connection's outbox. The default fails the run, since only a protocol
+    /// Queues a message in the media queue of a connection's outbox. The default fails the run, since only a protocol
     /// with calls may send media.
     fn queue_media(&mut self, line: Line, message: &Bytes, host: &mut Host) {
         host.fail("only a protocol with calls sends media", "");

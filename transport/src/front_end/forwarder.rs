@@ -10,7 +10,7 @@ use crate::metrics::connections::Carrier;
 use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbound;
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CallError, Caller, ConnId, Destination, Flow, Inbound, Protocol, Ticket};
 use drover_engine::{Cause, Effects};
 use drover_storage::cluster::{NodeId, Slot, View};
@@ -107,7 +107,7 @@ pub(crate) trait Clients: Effects {
     ///
     /// If the client is gone, they count as taken and are discarded. Otherwise only a multiplexer's channel can take
     /// them, since other connections have no extra streams.
-    fn offer(&mut self, conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool;
+    fn offer(&mut self, conn: ConnId, stream: StreamNumber, class: TrafficClass, out: &Outbound) -> bool;
 
     /// Asks for [`Forwarder::flushed`] as soon as the socket can be written to.
     fn flush_soon(&mut self, conn: ConnId);

@@ -230,15 +230,15 @@ impl Transport for LinkListener {
 
         // Multiplexers are in the same order on every shard, so every shard reports the same index.
         let mut multiplexer = 0;
-        let lane_limit = relay.options.lane_limit();
+        let queue_limit = relay.options.queue_limit();
         for shard in 0..relay.shards() {
             relay.multiplexer(shard, |index| {
                 multiplexer = index;
-                owning::Owning::new(state.clone(), lane_limit)
+                owning::Owning::new(state.clone(), queue_limit)
             });
             relay.front_ends()[shard].forwarder = Some(Box::new(accepting::Accepting::new(
                 state.clone(),
-                lane_limit,
+                queue_limit,
                 batches[state.thread_of(shard)].clone(),
                 shard,
             )));

@@ -21,8 +21,8 @@ use crate::metrics::connections::Carrier;
 use bytes::{Bytes, BytesMut};
 use drover_common::time::MonoTime;
 use drover_engine::Cause;
-use drover_engine::core::outbox::{Outbound, Outbox, Room};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::outbox::{Capacity, Outbound, Outbox};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
 use drover_media::Drops;
 use drover_storage::cluster::Slot;
@@ -228,14 +228,14 @@ pub(crate) trait Streams {
 
     /// The free capacity of the queue of one of the channel's extra outbound streams. `None` if that stream's messages
     /// go to the connection's outbox.
-    fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room>;
+    fn capacity_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Capacity>;
 
     /// See [`send_on`](drover_engine::core::effects::StreamEffects::send_on).
     fn send_on(
         &mut self,
         channel: ChannelId,
         stream: StreamNumber,
-        lane: Lane,
+        class: TrafficClass,
         out: Outbound,
         outbox: &mut Outbox,
     ) -> bool;

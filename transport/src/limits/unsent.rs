@@ -9,9 +9,9 @@
 //! [`Unconfirmed`] detects such queues by pinging the peer, and holds portions back as well.
 
 use drover_common::time::MonoTime;
-use drover_engine::core::outbox::{Outbox, Room};
-use drover_media::limits::LANE_AGE_MS_MAX;
-use drover_media::{Drops, Lane, Reason, Unconfirmed};
+use drover_engine::core::outbox::{Capacity, Outbox};
+use drover_media::limits::QUEUE_AGE_MS_MAX;
+use drover_media::{Drops, MediaQueue, Reason, Unconfirmed};
 use std::mem;
 
 /// The time that one portion (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
@@ -71,8 +71,8 @@ pub(crate) struct UnsentLimit {
     sample_bytes: u64,
     sample_blocked_ms: u64,
     blocked_since: Option<MonoTime>,
-    /// The outbox's free room before the last write. If there is more afterwards, durable messages have made progress.
-    room: Room,
+    /// The outbox's free capacity before the last write. If there is more afterwards, durable messages have made progress.
+    capacity: Capacity,
     durable_waits_since: Option<MonoTime>,
     transfer: Transfer,
 }
@@ -90,7 +90,7 @@ impl UnsentLimit {
             sample_bytes: 0,
             sample_blocked_ms: 0,
             blocked_since: None,
-            room: Room::ALL,
+            capacity: Capacity::ALL,
             durable_waits_since: None,
             transfer: Transfer::default(),
         }
@@ -151,7 +151,7 @@ impl UnsentLimit {
 
         // A new frame may wait behind two earlier writes of `portion_bytes`: one in the kernel, and one that TLS has
         // encrypted but the socket has not taken yet.
-        let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(LANE_AGE_MS_MAX / 2);
+        let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(QUEUE_AGE_MS_MAX / 2);
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
     }
 
@@ -169,11 +169,12 @@ impl UnsentLimit {
         }
     }
 
-    /// Drops the frames of `lane` that would be too old when they reach the network.
-    pub(crate) fn expire(&mut self, lane: &mut Lane, now: MonoTime) -> Drops {
-        let mut shed = lane.expire(self.departs_at(now));
+    /// Drops the frames of `media_queue` that would be too old when they reach the network.
+    pub(crate) fn expire(&mut self, media_queue: &mut MediaQueue, now: MonoTime) -> Drops {
+        let mut shed = media_queue.expire(self.departs_at(now));
         self.note_shed(&mut shed, now);
-        self.unconfirmed.note_video_wait(lane.video_wait_ms(now), now);
+        self.unconfirmed
+            .note_video_wait(media_queue.video_wait_ms(now), now);
         shed
     }
 
@@ -186,21 +187,23 @@ impl UnsentLimit {
         }
         self.unconfirmed.advance(now);
 
-        self.room = outbox.room();
+        self.capacity = outbox.capacity();
         let waited_ms = now.ms_since(self.durable_waits_since.unwrap_or(now));
         if waited_ms >= ANSWER_WAIT_MS && outbox.has_media() && !self.unconfirmed.is_holding() {
             outbox.advance_short_runs(ANSWER_BYTES_MAX);
         }
 
-        if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {
+        if waited_ms >= DURABLE_WAIT_MS && outbox.capacity() == self.capacity {
             return outbox.give_way();
         }
-        outbox.lane().map_or(Drops::NONE, |lane| self.expire(lane, now))
+        outbox
+            .media_queue()
+            .map_or(Drops::NONE, |media_queue| self.expire(media_queue, now))
     }
 
     /// Whether the outbox held durable messages at [`Self::before_write`].
     pub(crate) fn had_durable(&self) -> bool {
-        self.room != Room::ALL
+        self.capacity != Capacity::ALL
     }
 
     /// Records a write of `bytes` for which durable messages were waiting, and reports a [download](DOWNLOAD_MS).
@@ -232,8 +235,11 @@ impl UnsentLimit {
     /// Notes whether the outbox's durable (non-MEDIA) messages are stalled: some are queued, and they have freed no
     /// room since [`Self::before_write`].
     pub(crate) fn after_write(&mut self, outbox: &Outbox, now: MonoTime) {
-        let room = outbox.room();
-        if room == Room::ALL || room.messages > self.room.messages || room.cost > self.room.cost {
+        let capacity = outbox.capacity();
+        if capacity == Capacity::ALL
+            || capacity.messages > self.capacity.messages
+            || capacity.cost > self.capacity.cost
+        {
             self.durable_waits_since = None;
         } else {
             self.durable_waits_since.get_or_insert(now);
@@ -333,7 +339,7 @@ mod tests {
         for (bytes_per_ms, gap_ms) in [(7, 20), (30, 5), (150, 1)] {
             let sent = call(bytes_per_ms, gap_ms, None);
             let oldest_ms = sent.ages_ms.iter().max().unwrap();
-            assert!(*oldest_ms <= LANE_AGE_MS_MAX, "{bytes_per_ms}: {oldest_ms}");
+            assert!(*oldest_ms <= QUEUE_AGE_MS_MAX, "{bytes_per_ms}: {oldest_ms}");
             assert!(
                 sent.bytes > bytes_per_ms * 9_500,
                 "{bytes_per_ms}: {}",
@@ -346,7 +352,7 @@ mod tests {
     fn a_replay_takes_the_rest_of_the_path_and_costs_the_call_no_frame() {
         let sent = call(250, 20, Some(28_000));
         assert!(sent.ages_ms.len() >= 440, "{}", sent.ages_ms.len());
-        assert!(sent.ages_ms.iter().all(|age_ms| *age_ms <= LANE_AGE_MS_MAX));
+        assert!(sent.ages_ms.iter().all(|age_ms| *age_ms <= QUEUE_AGE_MS_MAX));
         assert!(sent.durable_bytes > 2_300_000, "{}", sent.durable_bytes);
     }
 

@@ -41,7 +41,7 @@ impl<D: Driver> ShardIo<D> {
             self.timers.start(Deadline::Lost, at, id);
         }
         conn.discard_output();
-        conn.awaits_room |= mem::take(&mut conn.awaits_written);
+        conn.awaits_capacity |= mem::take(&mut conn.awaits_written);
         self.flushed(id, true);
     }
 
@@ -173,12 +173,12 @@ impl<D: Driver> ShardIo<D> {
         conn.framer.discard_input();
         self.preauth_bytes -= mem::take(&mut conn.preauth_bytes);
         // The engine will send nothing more, and the postponed input has just been discarded.
-        conn.awaits_room = false;
+        conn.awaits_capacity = false;
         conn.account.backlogged = false;
 
         // Seconds of video may wait, and the last answers must arrive before the deadline.
-        if let Some(lane) = conn.outbox.lane() {
-            self.metrics.count_drops(&lane.drop_video());
+        if let Some(media_queue) = conn.outbox.media_queue() {
+            self.metrics.count_drops(&media_queue.drop_video());
         }
         if conn.unsent_limit.take().is_some() {
             // Lift the limit on unsent bytes that MEDIA needed, so that the socket does not refuse the last frames and

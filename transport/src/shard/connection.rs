@@ -126,7 +126,7 @@ pub(crate) struct Conn<S> {
     /// Bytes read and discarded since closing began.
     pub(crate) dropped_bytes: usize,
     /// The engine has asked to be told when the outbox has room.
-    pub(crate) awaits_room: bool,
+    pub(crate) awaits_capacity: bool,
     /// The engine has asked to be told when all queued output has been written.
     pub(crate) awaits_written: bool,
     /// The engine has authenticated the peer.
@@ -161,7 +161,7 @@ impl<S> Conn<S> {
             unsent_limit: None,
             close_reply: None,
             dropped_bytes: 0,
-            awaits_room: false,
+            awaits_capacity: false,
             awaits_written: false,
             authenticated: false,
             preauth_bytes: 0,
@@ -220,7 +220,7 @@ impl<S> Conn<S> {
 
     /// The size of the queued output as the outbox counts it: the payload bytes plus a fixed overhead for each message.
     pub(crate) fn queued(&self) -> usize {
-        drover_engine::core::outbox::COST_MAX - self.outbox.room().cost
+        drover_engine::core::outbox::COST_MAX - self.outbox.capacity().cost
     }
 
     /// The most bytes that one write takes from the outbox.

@@ -17,7 +17,7 @@ pub(crate) enum ConnEvent {
     /// Its peer is alive, since it has sent part of a message or is taking output.
     Progressed,
     /// Its outbox has room.
-    HasRoom,
+    HasCapacity,
 }
 
 impl ConnEvent {
@@ -27,7 +27,7 @@ impl ConnEvent {
         Self::Migrating,
         Self::Resumed,
         Self::Progressed,
-        Self::HasRoom,
+        Self::HasCapacity,
     ];
 }
 

@@ -19,8 +19,8 @@ use drover_engine::core::effects::{
     TenantEffects, ThreadEffects,
 };
 use drover_engine::core::event::Ticket;
-use drover_engine::core::outbox::{Outbound, Room};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::outbox::{Capacity, Outbound};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Caller, ConnPhase, Destination, Mail, Migration, RefusedRequest, Request};
 use drover_engine::{Cause, ConnId};
@@ -28,23 +28,24 @@ use drover_storage::RealmId;
 use std::mem;
 use std::time::Instant;
 
-fn fits(out: &Outbound, room: Room) -> bool {
-    out.messages as usize <= room.messages && out.cost as usize <= room.cost
+fn fits(out: &Outbound, capacity: Capacity) -> bool {
+    out.messages as usize <= capacity.messages && out.cost as usize <= capacity.cost
 }
 
 impl<D: Driver> ConnectionEffects for ShardIo<D> {
-    fn room(&mut self, id: ConnId) -> Room {
+    fn capacity(&mut self, id: ConnId) -> Capacity {
         let Some(conn) = self.accepting(id) else {
-            return Room::NONE;
+            return Capacity::NONE;
         };
-        let room = conn.outbox.room();
-        if conn.blocked || (room.is_half() && !conn.is_output_postponed()) {
-            return room;
+        let capacity = conn.outbox.capacity();
+        if conn.blocked || (capacity.is_half() && !conn.is_output_postponed()) {
+            return capacity;
         }
 
         // Flush now and not at the end of the turn, so that the engine does not take the connection for a slow reader.
         self.flush(id);
-        self.accepting(id).map_or(Room::NONE, |conn| conn.outbox.room())
+        self.accepting(id)
+            .map_or(Capacity::NONE, |conn| conn.outbox.capacity())
     }
 
     fn send(&mut self, id: ConnId, out: Outbound) -> bool {
@@ -52,7 +53,7 @@ impl<D: Driver> ConnectionEffects for ShardIo<D> {
             return false;
         };
 
-        if conn.is_output_postponed() && !fits(&out, conn.outbox.room()) {
+        if conn.is_output_postponed() && !fits(&out, conn.outbox.capacity()) {
             // The outbox may be full only because its write was postponed in favour of other connections. Write it now
             // and try again. The flush leaves the outbox empty or the socket blocked, so the recursive call cannot
             // reach this branch.
@@ -76,9 +77,9 @@ impl<D: Driver> ConnectionEffects for ShardIo<D> {
         self.send_media(id, message);
     }
 
-    fn watch_room(&mut self, id: ConnId) {
+    fn watch_capacity(&mut self, id: ConnId) {
         if let Some(conn) = self.open(id) {
-            conn.awaits_room = true;
+            conn.awaits_capacity = true;
             self.mark_dirty(id);
         }
     }
@@ -117,7 +118,7 @@ impl<D: Driver> ConnectionEffects for ShardIo<D> {
         let Some(conn) = self.open(id) else { return };
         conn.liveness.own_ping = false;
         // If the outbox is full the ping is skipped, but the probe's deadline still runs.
-        if conn.outbox.room().messages > 0
+        if conn.outbox.capacity().messages > 0
             && let Some(ping) = conn.framer.ping_frame()
         {
             conn.force(ping, 1);
@@ -190,15 +191,17 @@ impl<D: Driver> StreamEffects for ShardIo<D> {
         });
     }
 
-    fn room_on(&mut self, id: ConnId, stream: StreamNumber) -> Room {
+    fn capacity_on(&mut self, id: ConnId, stream: StreamNumber) -> Capacity {
         if self.accepting(id).is_none() {
-            return Room::NONE;
+            return Capacity::NONE;
         }
-        let room = self.with_channel(id, |multiplexer, channel, _| multiplexer.room_on(channel, stream));
-        room.flatten().unwrap_or_else(|| self.room(id))
+        let capacity = self.with_channel(id, |multiplexer, channel, _| {
+            multiplexer.capacity_on(channel, stream)
+        });
+        capacity.flatten().unwrap_or_else(|| self.capacity(id))
     }
 
-    fn send_on(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: Outbound) -> bool {
+    fn send_on(&mut self, id: ConnId, stream: StreamNumber, class: TrafficClass, out: Outbound) -> bool {
         if self.channel(id).is_none() {
             return self.send(id, out);
         }
@@ -208,7 +211,7 @@ impl<D: Driver> StreamEffects for ShardIo<D> {
 
         let messages = u64::from(out.messages);
         let sent = self.with_channel(id, |multiplexer, channel, outbox| {
-            multiplexer.send_on(channel, stream, lane, out, outbox)
+            multiplexer.send_on(channel, stream, class, out, outbox)
         }) == Some(true);
         if sent {
             self.metrics.messages_out.add(messages);

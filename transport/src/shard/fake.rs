@@ -176,7 +176,7 @@ impl Shard {
                     fx.send(conn, framed(b"busy"));
                 }
             }
-            // Sends this many large messages. Those that do not fit wait in the session for `Event::Room`.
+            // Sends this many large messages. Those that do not fit wait in the session for `Event::Capacity`.
             ("flood", count) => {
                 if let Some(session) = self.sessions.get_mut(&conn) {
                     session.flood += count.parse::<u32>().unwrap();
@@ -185,7 +185,7 @@ impl Shard {
             }
             _ => {
                 // Echoes the message. Asking for the room makes the transport flush an outbox that is over half full.
-                fx.room(conn);
+                fx.capacity(conn);
                 fx.send(conn, framed(&message));
             }
         }
@@ -208,7 +208,7 @@ impl Shard {
         }
         if let Some(session) = self.sessions.get_mut(&conn) {
             session.pong = Some(out);
-            fx.watch_room(conn);
+            fx.watch_capacity(conn);
         }
         Flow::Pause
     }
@@ -226,9 +226,9 @@ impl Shard {
             return;
         };
         while session.flood > 0 {
-            let room = fx.room(conn);
-            if room.messages == 0 || room.cost < out.cost as usize {
-                fx.watch_room(conn);
+            let capacity = fx.capacity(conn);
+            if capacity.messages == 0 || capacity.cost < out.cost as usize {
+                fx.watch_capacity(conn);
                 return;
             }
             assert!(fx.send(conn, out.clone()), "there was room");
@@ -282,7 +282,7 @@ impl Shard {
                 );
             }
             // Continues what found the outbox full: the reply to a ping, and the rest of a `flood` command, if any.
-            Event::Room { conn } => {
+            Event::Capacity { conn } => {
                 if let Some(pong) = self
                     .sessions
                     .get_mut(&conn)

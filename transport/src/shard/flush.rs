@@ -1,7 +1,7 @@
 //! Decides when queued output is written, and queues the events that follow. [`mod@super::write`] does the writing.
 //!
 //! Sending only queues a message and marks the connection *dirty*. Dirty connections are flushed together at the end of
-//! the turn, though one whose outbox is over half full is flushed as soon as the engine asks for its room.
+//! the turn, though one whose outbox is over half full is flushed as soon as the engine asks for its capacity.
 
 use super::connection::{Node, Phase};
 use super::deferred::ConnEvent;
@@ -171,9 +171,9 @@ impl<D: Driver> ShardIo<D> {
         let queued = self.shared.count_queued(conn);
         self.meters.queued(id, queued, self.now.mono);
 
-        if conn.awaits_room && moved && !conn.usage.throttled && conn.outbox.room().is_quarter() {
-            conn.awaits_room = false;
-            self.deferred.push(ConnEvent::HasRoom, id);
+        if conn.awaits_capacity && moved && !conn.usage.throttled && conn.outbox.capacity().is_quarter() {
+            conn.awaits_capacity = false;
+            self.deferred.push(ConnEvent::HasCapacity, id);
         }
         if conn.serving_node == Node::Other {
             self.flushed_forwarded.push(id);

@@ -22,7 +22,7 @@ use crate::metrics::connections::Meter;
 use bytes::Bytes;
 use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::outbox::Outbound;
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Ticket};
 use drover_engine::{Cause, ConnId, Event, Flow};
 use std::any::Any;
@@ -109,7 +109,7 @@ impl<D: Driver> Turn<D> {
                 conn.serving_node = Node::Other;
                 // The other node serves the connection from now on. The protocol here needs no more notices about its
                 // output, and that node meters its traffic.
-                conn.awaits_room = false;
+                conn.awaits_capacity = false;
                 conn.awaits_written = false;
                 let client = conn.client();
                 self.io.meters.remove(id);
@@ -247,7 +247,7 @@ impl<D: Driver> Clients for ShardIo<D> {
         }
     }
 
-    fn offer(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool {
+    fn offer(&mut self, id: ConnId, stream: StreamNumber, class: TrafficClass, out: &Outbound) -> bool {
         if self.conns.get(id).is_some_and(|conn| conn.is_lost()) {
             // The peer is gone, so the message is discarded. The connection is still flushed, because a flush opens the
             // owning node's send window. That node must not wait for room while it handles the peer's last input.
@@ -268,8 +268,8 @@ impl<D: Driver> Clients for ShardIo<D> {
 
         let multiplexer = self.sockets.of(channel);
         // Asking for the room makes the multiplexer write first if the stream's queue is over half full.
-        multiplexer.room_on(channel.id, stream);
-        let is_sent = multiplexer.send_on(channel.id, stream, lane, out.clone(), &mut conn.outbox);
+        multiplexer.capacity_on(channel.id, stream);
+        let is_sent = multiplexer.send_on(channel.id, stream, class, out.clone(), &mut conn.outbox);
         if is_sent {
             self.metrics.messages_out.add(out.messages.into());
             self.mark_dirty(id);

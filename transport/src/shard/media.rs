@@ -73,7 +73,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Queues a MEDIA frame. A multiplexer may send it outside the outbox, for example as a datagram.
-    /// Otherwise it goes into the media lane of the connection's outbox.
+    /// Otherwise it goes into the media queue of the connection's outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         self.unflushed_media += 1;
         if let Some(channel) = self.channel(id)
@@ -95,7 +95,7 @@ impl<D: Driver> ShardIo<D> {
         }
 
         if !conn.outbox.carries_media() {
-            conn.outbox.limit_media(self.shared.lane_limit);
+            conn.outbox.limit_media(self.shared.queue_limit);
             // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
             // because a frame that has been handed over can no longer be dropped when it grows stale.
             // For a channel, the multiplexer sees to that.

@@ -13,7 +13,7 @@ use crate::limits::half_open::HalfOpenLimit;
 use crate::limits::outbound::OutboundLimit;
 use drover_common::prometheus::Durations;
 use drover_common::time::MonoTime;
-use drover_media::LaneLimit;
+use drover_media::QueueLimit;
 use drover_storage::Store;
 use std::any::Any;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     pub(crate) wakes: Option<WakeSink>,
     pub(crate) policy: ConnectionPolicy,
-    pub(crate) lane_limit: LaneLimit,
+    pub(crate) queue_limit: QueueLimit,
     pub(crate) outbound_limit: OutboundLimit,
     /// The front end that reaches other nodes.
     pub(crate) peers: Option<Arc<dyn Peers>>,

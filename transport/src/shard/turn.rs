@@ -498,7 +498,7 @@ impl<D: Driver> Turn<D> {
         };
         if let Some(conn) = self.io.conns.get_mut(id)
             && mem::take(&mut conn.blocked)
-            && (conn.has_output() || conn.awaits_room)
+            && (conn.has_output() || conn.awaits_capacity)
         {
             self.io.mark_dirty(id);
         }
@@ -520,11 +520,12 @@ impl<D: Driver> Turn<D> {
                         self.serve(id);
                     }
                 }
-                Task::Conn(ConnEvent::Progressed | ConnEvent::HasRoom, id) if self.io.open(id).is_none() => {}
+                Task::Conn(ConnEvent::Progressed | ConnEvent::HasCapacity, id)
+                    if self.io.open(id).is_none() => {}
                 // `deliver` tells the forwarder instead of the engine if another node serves the connection.
                 Task::Conn(ConnEvent::Progressed, id) => _ = self.deliver(id, ClientEvent::Progress),
-                Task::Conn(ConnEvent::HasRoom, id) => {
-                    _ = self.shard.handle(now, Event::Room { conn: id }, &mut self.io)
+                Task::Conn(ConnEvent::HasCapacity, id) => {
+                    _ = self.shard.handle(now, Event::Capacity { conn: id }, &mut self.io)
                 }
             }
         }

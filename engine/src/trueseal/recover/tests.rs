@@ -5,7 +5,7 @@ use super::super::{Config, TrueSeal};
 use crate::core::effects::{
     ConnectionEffects, SingleNode, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
 };
-use crate::core::outbox::{MESSAGES_MAX, Outbound, Room};
+use crate::core::outbox::{Capacity, MESSAGES_MAX, Outbound};
 use crate::core::wake::Wake;
 use crate::core::{
     Answer, Cause, CloseHow, CloseReason, ConnId, Mail, Migration, Now, Opening, Peer, Request, Rules, Ticket,
@@ -33,8 +33,8 @@ struct Recorder {
 }
 
 impl ConnectionEffects for Recorder {
-    fn room(&mut self, _: ConnId) -> Room {
-        Room {
+    fn capacity(&mut self, _: ConnId) -> Capacity {
+        Capacity {
             messages: MESSAGES_MAX,
             cost: usize::MAX,
         }
@@ -52,7 +52,7 @@ impl ConnectionEffects for Recorder {
 
     fn media(&mut self, _: ConnId, _: &Bytes) {}
 
-    fn watch_room(&mut self, _: ConnId) {}
+    fn watch_capacity(&mut self, _: ConnId) {}
 
     fn watch_written(&mut self, _: ConnId) {}
 

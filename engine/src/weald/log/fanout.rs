@@ -12,7 +12,7 @@
 use super::ingest::NewHandshake;
 use crate::core::event::ConnId;
 use crate::core::outbox::{COST_MAX, MESSAGES_MAX, Outbound};
-use crate::core::streams::{Lane, StreamNumber};
+use crate::core::streams::{StreamNumber, TrafficClass};
 use crate::core::{Connections, Effects};
 use crate::weald::connection::{Member, Queued, Session, Waiting};
 use crate::weald::context::env::Env;
@@ -44,8 +44,8 @@ pub(crate) fn notify_downgrade(
     if subscriber.needs_recon {
         let conn = subscriber.conn;
         let notice = message::sub_ack(group, 0);
-        let is_notified =
-            fx.restart_stream(conn, stream, notice.clone()) || fx.send_on(conn, stream, Lane::Replay, notice);
+        let is_notified = fx.restart_stream(conn, stream, notice.clone())
+            || fx.send_on(conn, stream, TrafficClass::Replay, notice);
         subscriber.needs_recon = !is_notified;
     }
     !subscriber.needs_recon
@@ -147,7 +147,15 @@ pub(crate) fn deliver_handshake(
         let session = sessions.get(subscriber.conn);
         let is_owed_ack = session.is_some_and(|session| last_earlier_ack(session, handshake).is_some());
         let may_send = !is_owed_ack && notify_downgrade(subscriber, id, stream, fx);
-        if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
+        if may_send
+            && offer(
+                subscriber.conn,
+                stream,
+                TrafficClass::Essential,
+                &handshake.out,
+                fx,
+            )
+        {
             frames += 1;
         } else {
             not_reached.push(subscriber.conn);
@@ -246,10 +254,16 @@ pub(crate) fn hold_live(
 }
 
 /// Queues `out` in the connection's outbox, and returns whether it fitted.
-fn offer(conn: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound, fx: &mut dyn Effects) -> bool {
+fn offer(
+    conn: ConnId,
+    stream: StreamNumber,
+    class: TrafficClass,
+    out: &Outbound,
+    fx: &mut dyn Effects,
+) -> bool {
     // Asking for the room makes a transport that is short of it write to the socket first.
-    fx.room_on(conn, stream);
-    fx.send_on(conn, stream, lane, out.clone())
+    fx.capacity_on(conn, stream);
+    fx.send_on(conn, stream, class, out.clone())
 }
 
 /// Queues the messages `from..to` as far as they fit; returns how many.
@@ -278,7 +292,7 @@ fn push_range(
             .iter()
             .filter_map(|item| message::map_push(envelope(item)))
         {
-            if !offer(subscriber.conn, stream, Lane::Live, &out, fx) {
+            if !offer(subscriber.conn, stream, TrafficClass::Live, &out, fx) {
                 break;
             }
             sent += 1;
@@ -289,22 +303,29 @@ fn push_range(
     let mut at = from;
     while at < to {
         let out = run.slice(at, to);
-        if fx.send_on(subscriber.conn, stream, Lane::Live, out) {
+        if fx.send_on(subscriber.conn, stream, TrafficClass::Live, out) {
             return to - from;
         }
 
-        // Not all of it fits. `room_on` lets the transport write to the socket first. Then send as much as fits.
-        let room = fx.room_on(subscriber.conn, stream);
+        // Not all of it fits. `capacity_on` lets the transport write to the socket first. Then send as much as fits.
+        let capacity = fx.capacity_on(subscriber.conn, stream);
         let mut cost = 0;
         let mut fits = 0;
-        for item in run.items[at..to].iter().take(room.messages) {
+        for item in run.items[at..to].iter().take(capacity.messages) {
             cost += item.cost as usize;
-            if cost > room.cost {
+            if cost > capacity.cost {
                 break;
             }
             fits += 1;
         }
-        if fits == 0 || !fx.send_on(subscriber.conn, stream, Lane::Live, run.slice(at, at + fits)) {
+        if fits == 0
+            || !fx.send_on(
+                subscriber.conn,
+                stream,
+                TrafficClass::Live,
+                run.slice(at, at + fits),
+            )
+        {
             break;
         }
         at += fits;

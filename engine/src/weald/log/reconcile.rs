@@ -8,11 +8,11 @@
 
 use super::Log;
 use super::history::{PageRequest, Selection};
-use super::replay::{BatchRoom, batch_len, batch_room, left_after, note_outbox_filled, within};
+use super::replay::{BatchCapacity, batch_capacity, batch_len, left_after, note_outbox_filled, within};
 use crate::core::Effects;
 use crate::core::index::{Evicted, Index};
 use crate::core::outbox::Outbound;
-use crate::core::streams::Lane;
+use crate::core::streams::TrafficClass;
 use crate::weald::connection::{Computation, Member, Recon, ReconJob, Round, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
@@ -94,7 +94,7 @@ impl Log {
         }
 
         env.metrics.recon_rounds.add(1);
-        let sends = batch_room(fx.room_on(member.conn, group_idx.stream_number())).frames;
+        let sends = batch_capacity(fx.capacity_on(member.conn, group_idx.stream_number())).frames;
         let computation = begin(self.groups[group_idx].envelopes.head().unwrap_or(0), sends);
 
         // If other RECONs are waiting to be computed, they go first, and this one does no work yet. Otherwise its first
@@ -157,7 +157,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let (round, missing) = answer;
-        let frames = batch_room(fx.room_on(member.conn, group_idx.stream_number())).frames;
+        let frames = batch_capacity(fx.capacity_on(member.conn, group_idx.stream_number())).frames;
         let round = Box::new(Recon {
             group: group_idx,
             round,
@@ -184,11 +184,11 @@ impl Log {
     ) -> Reconciled {
         // `allowance` is what earlier pages have left of the outbox room that the round began with. It keeps the round
         // from growing as the outbox drains.
-        let room = fx.room_on(member.conn, round.group.stream_number());
-        let BatchRoom {
+        let capacity = fx.capacity_on(member.conn, round.group.stream_number());
+        let BatchCapacity {
             frames,
             bytes: bytes_max,
-        } = batch_room(within(room, round.allowance));
+        } = batch_capacity(within(capacity, round.allowance));
         // This round may push the first `requested` envelopes, and earlier pages have dealt with the first `settled`.
         let seqs = &round.missing[round.settled..round.requested];
         if seqs.is_empty() || frames == 0 || bytes_max == 0 || round.is_last_page {
@@ -242,8 +242,8 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> Reconciled {
         let group_idx = round.group;
-        let room = fx.room_on(member.conn, group_idx.stream_number());
-        let sent = &records[..batch_len(records, room, round.allowance)];
+        let capacity = fx.capacity_on(member.conn, group_idx.stream_number());
+        let sent = &records[..batch_len(records, capacity, round.allowance)];
         let as_cbor_map = member.session.map;
         let pushes = |sent: &[Record]| {
             let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), as_cbor_map);
@@ -251,7 +251,13 @@ impl Log {
             env.metrics.check_sizes(out)
         };
         // `sent` was cut to the room that was just measured, so the send is not expected to fail.
-        if !sent.is_empty() && fx.send_on(member.conn, group_idx.stream_number(), Lane::Replay, pushes(sent))
+        if !sent.is_empty()
+            && fx.send_on(
+                member.conn,
+                group_idx.stream_number(),
+                TrafficClass::Replay,
+                pushes(sent),
+            )
         {
             for record in sent {
                 // The numbers need not be consecutive, so each is noted as a range of its own.
@@ -287,7 +293,7 @@ impl Log {
         }
         round.settled += settled;
         // The round as a whole may push only what the outbox had room for at its first page.
-        round.allowance = Some(left_after(round.allowance.unwrap_or(room), sent));
+        round.allowance = Some(left_after(round.allowance.unwrap_or(capacity), sent));
         // A page that has settled nothing would only be read again.
         round.is_last_page |= !has_fitted || settled == 0;
         self.continue_round(member, round, env, fx)

@@ -12,8 +12,8 @@
 use super::Log;
 use super::history::{PageRequest, Selection};
 use crate::core::Effects;
-use crate::core::outbox::{COST_MAX, Room, cost};
-use crate::core::streams::Lane;
+use crate::core::outbox::{COST_MAX, Capacity, cost};
+use crate::core::streams::TrafficClass;
 use crate::weald::connection::{Member, Phase, Replay, Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
@@ -33,36 +33,36 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// The frames and bytes of an outbox that one batch of PUSHes may use.
 #[derive(Clone, Copy)]
-pub(crate) struct BatchRoom {
+pub(crate) struct BatchCapacity {
     pub(crate) frames: usize,
     pub(crate) bytes: usize,
 }
 
-/// How much of an outbox's free `room` one batch of PUSHes may use.
-pub(crate) fn batch_room(room: Room) -> BatchRoom {
-    let queued = COST_MAX - room.cost;
-    let frames = room.messages.saturating_sub(1).min(BACKFILL_FRAMES);
+/// How much of an outbox's free `capacity` one batch of PUSHes may use.
+pub(crate) fn batch_capacity(capacity: Capacity) -> BatchCapacity {
+    let queued = COST_MAX - capacity.cost;
+    let frames = capacity.messages.saturating_sub(1).min(BACKFILL_FRAMES);
     let bytes = COST_MAX
         .saturating_sub(queued)
         .saturating_sub(BACKFILL_RESERVE)
         .min(BACKFILL_COST);
-    BatchRoom { frames, bytes }
+    BatchCapacity { frames, bytes }
 }
 
-/// Returns how much of the outbox's free `room` a batch of PUSHes may still use. One batch can take several store
+/// Returns how much of the outbox's free `capacity` a batch of PUSHes may still use. One batch can take several store
 /// reads. `allowance` is what remains of the batch's limit after the earlier reads, or `None` during the first read.
-pub(super) fn within(room: Room, allowance: Option<Room>) -> Room {
-    let left = allowance.unwrap_or(room);
-    Room {
-        messages: room.messages.min(left.messages),
-        cost: room.cost.min(left.cost),
+pub(super) fn within(capacity: Capacity, allowance: Option<Capacity>) -> Capacity {
+    let left = allowance.unwrap_or(capacity);
+    Capacity {
+        messages: capacity.messages.min(left.messages),
+        cost: capacity.cost.min(left.cost),
     }
 }
 
-/// How many of the `records` from one store read fit in a batch of PUSHes. `room` and `allowance` are as for `within`.
+/// How many of the `records` from one store read fit in a batch of PUSHes. `capacity` and `allowance` are as for `within`.
 /// If there is any room, the first record of a batch's first read is taken whatever its size.
-pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>) -> usize {
-    let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
+pub(super) fn batch_len(records: &[Record], capacity: Capacity, allowance: Option<Capacity>) -> usize {
+    let BatchCapacity { frames, bytes } = batch_capacity(within(capacity, allowance));
     if bytes == 0 {
         return 0;
     }
@@ -82,9 +82,9 @@ pub(super) fn batch_len(records: &[Record], room: Room, allowance: Option<Room>)
 
 /// What remains of a batch's `allowance` once these records are sent. Each uses one message, and its bytes plus a fixed
 /// overhead.
-pub(super) fn left_after(allowance: Room, sent: &[Record]) -> Room {
+pub(super) fn left_after(allowance: Capacity, sent: &[Record]) -> Capacity {
     let sent_cost = sent.iter().map(|record| cost(record.bytes.len())).sum();
-    Room {
+    Capacity {
         messages: allowance.messages - sent.len(),
         cost: allowance.cost.saturating_sub(sent_cost),
     }
@@ -208,12 +208,17 @@ impl Log {
                     seq,
                     message: &record.bytes,
                 });
-                let room = fx.room_on(member.conn, group_idx.stream_number());
-                let fits = room.messages > 0
-                    && room.cost >= out.cost as usize
-                    && fx.send_on(member.conn, group_idx.stream_number(), Lane::Essential, out);
+                let capacity = fx.capacity_on(member.conn, group_idx.stream_number());
+                let fits = capacity.messages > 0
+                    && capacity.cost >= out.cost as usize
+                    && fx.send_on(
+                        member.conn,
+                        group_idx.stream_number(),
+                        TrafficClass::Essential,
+                        out,
+                    );
                 if !fits {
-                    fx.watch_room(member.conn);
+                    fx.watch_capacity(member.conn);
                     // The timeout for a slow reader starts when a frame first finds no room, and is reset by each frame
                     // sent.
                     if member.session.stalled_since.is_none() {
@@ -233,7 +238,7 @@ impl Log {
                 continue;
             }
             if next_handshake < self.groups[group_idx].handshake_count() {
-                let page = BatchRoom {
+                let page = BatchCapacity {
                     frames: PAGE_RECORDS,
                     bytes: PAGE_BYTES,
                 };
@@ -287,13 +292,13 @@ impl Log {
         from: u64,
         fx: &mut dyn Effects,
     ) -> bool {
-        let room = fx.room_on(member.conn, group_idx.stream_number());
+        let capacity = fx.capacity_on(member.conn, group_idx.stream_number());
         // The allowance is what earlier reads have left of the backfill's limit, so the first read has none.
         let allowance = member
             .session
             .replay()
             .and_then(|replay| replay.backfill_allowance());
-        let BatchRoom { frames, bytes } = batch_room(within(room, allowance));
+        let BatchCapacity { frames, bytes } = batch_capacity(within(capacity, allowance));
         if frames == 0 || bytes == 0 {
             return false;
         }
@@ -302,18 +307,18 @@ impl Log {
         // answers. So a batch's first read asks for the full number of frames, unless the outbox is more than half
         // full, which suggests a slow reader. `replay_read` sends only those that fit by then.
         let is_first_read = allowance.is_none();
-        let is_half_free = room.is_half();
+        let is_half_free = capacity.is_half();
         let frames = if is_first_read && is_half_free {
             BACKFILL_FRAMES
         } else {
             frames
         };
-        self.read_for_replay(member, Kind::ENVELOPES, from, BatchRoom { frames, bytes });
+        self.read_for_replay(member, Kind::ENVELOPES, from, BatchCapacity { frames, bytes });
         true
     }
 
-    /// Queues the replay's next store read: handshakes or envelopes from the sequence number `from` on, within `room`.
-    fn read_for_replay(&mut self, member: &mut Member<'_>, kind: Kind, from: u64, room: BatchRoom) {
+    /// Queues the replay's next store read: handshakes or envelopes from the sequence number `from` on, within `capacity`.
+    fn read_for_replay(&mut self, member: &mut Member<'_>, kind: Kind, from: u64, capacity: BatchCapacity) {
         let Some(replay) = member.session.replay() else {
             return;
         };
@@ -324,9 +329,9 @@ impl Log {
             stream: self.groups[replay.group].stream_name(kind),
             records: Selection::From {
                 seq: from,
-                records_max: room.frames,
+                records_max: capacity.frames,
             },
-            bytes_max: room.bytes,
+            bytes_max: capacity.bytes,
             follows_full_page: replay.was_page_full,
         };
         self.history.push(member.realm.index, request);
@@ -383,8 +388,8 @@ impl Log {
 
         // Room may have shrunk during the read, so only the envelopes that still fit are pushed. The send is
         // therefore not expected to fail, and the replay takes them as sent.
-        let room = fx.room_on(member.conn, group_idx.stream_number());
-        let fits = batch_len(&records, room, allowance);
+        let capacity = fx.capacity_on(member.conn, group_idx.stream_number());
+        let fits = batch_len(&records, capacity, allowance);
         let sent = &records[..fits];
         if let (Some(first), Some(last)) = (sent.first(), sent.last()) {
             let as_cbor_map = member.session.map;
@@ -392,7 +397,7 @@ impl Log {
             if fx.send_on(
                 member.conn,
                 group_idx.stream_number(),
-                Lane::Replay,
+                TrafficClass::Replay,
                 env.metrics.check_sizes(out),
             ) {
                 self.was_sent(member, group_idx, first.seq, last.seq, env);
@@ -409,7 +414,7 @@ impl Log {
             Phase::Backfill { head, .. } if may_continue && last < Some(head) => {
                 if let (Some(replay), Some(last)) = (member.session.replay(), last) {
                     // The whole backfill is one batch, so it is limited to the room that its first page found.
-                    replay.allowance = Some(left_after(allowance.unwrap_or(room), sent));
+                    replay.allowance = Some(left_after(allowance.unwrap_or(capacity), sent));
                     replay.phase = Phase::Backfill {
                         from_seq: last + 1,
                         head,
@@ -476,9 +481,9 @@ impl Log {
 }
 
 impl Replay {
-    /// What the backfill's earlier store reads have left of its batch's limit. `None` if only the outbox's free room
+    /// What the backfill's earlier store reads have left of its batch's limit. `None` if only the outbox's free capacity
     /// limits the next read, as in the backfill's first read and in the other phases.
-    fn backfill_allowance(&self) -> Option<Room> {
+    fn backfill_allowance(&self) -> Option<Capacity> {
         match self.phase {
             Phase::Backfill { .. } => self.allowance,
             _ => None,
@@ -504,7 +509,7 @@ impl Session {
 /// Records the time if a replay or RECON answer has left less than a quarter of the outbox free. For a while,
 /// `fanout::hold_live` then lets a HANDSHAKE wait for room instead of having the connection closed as a slow reader.
 pub(super) fn note_outbox_filled(member: &mut Member<'_>, group: GroupIdx, env: &Env, fx: &mut dyn Effects) {
-    if !fx.room_on(member.conn, group.stream_number()).is_quarter() {
+    if !fx.capacity_on(member.conn, group.stream_number()).is_quarter() {
         member.session.filled_at = Some(env.now.mono);
     }
 }

@@ -33,10 +33,10 @@ pub(crate) fn send_sheddable(
     if !notify_downgrade(subscriber, group, group_idx.stream_number(), fx) {
         return false;
     }
-    // Try a datagram, then the outbox. If that is full, `room` makes the transport flush it, so try once more.
+    // Try a datagram, then the outbox. If that is full, `capacity` makes the transport flush it, so try once more.
     fx.datagram(subscriber.conn, &out.bytes)
         || fx.send(subscriber.conn, out.clone())
-        || (fx.room(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
+        || (fx.capacity(subscriber.conn).messages > 0 && fx.send(subscriber.conn, out.clone()))
 }
 
 /// Checks that LIVE is switched on, and that the ciphertext is neither empty nor too large. This comes before any check

@@ -9,7 +9,7 @@ use super::Sessions;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{ConnId, Flow};
 use crate::core::outbox::{MESSAGE_COST, Outbound};
-use crate::core::streams::Lane;
+use crate::core::streams::TrafficClass;
 use crate::core::{Cause, Effects, RefusedRequest, Replies};
 use crate::weald::connection::Session;
 use crate::weald::connection::{FetchedPackages, Queued, State, Waiting, flow_of};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// Sends a reply on a group's stream, or on the connection itself if `group` is `None`.
 fn send(conn: ConnId, group: Option<GroupIdx>, out: &Outbound, fx: &mut dyn Effects) -> bool {
     match group {
-        Some(group) => fx.send_on(conn, group.stream_number(), Lane::Essential, out.clone()),
+        Some(group) => fx.send_on(conn, group.stream_number(), TrafficClass::Essential, out.clone()),
         None => fx.send(conn, out.clone()),
     }
 }
@@ -143,8 +143,8 @@ impl Sessions {
                 Queued::Ack { .. } => {
                     // Consecutive SEND_ACKs are encoded together, as many as there is room for. An ack is counted as
                     // having no payload, so each takes only `MESSAGE_COST` of the outbox's byte budget.
-                    let room = fx.room(conn);
-                    let acks_max = room.messages.min(room.cost / MESSAGE_COST);
+                    let capacity = fx.capacity(conn);
+                    let acks_max = capacity.messages.min(capacity.cost / MESSAGE_COST);
                     full =
                         acks_max == 0 || !fx.send(conn, message::acks(&mut session.replies, done, acks_max));
                 }
@@ -188,7 +188,7 @@ impl Sessions {
             if let Some(due) = due.filter(|due| *due > now) {
                 self.arm(conn, due);
             }
-            fx.watch_room(conn);
+            fx.watch_capacity(conn);
         }
 
         Some(Flushed {
@@ -364,7 +364,7 @@ impl Weald {
     }
 
     /// Continues a connection's replies and its replay when its outbox has room again.
-    pub(crate) fn on_room(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+    pub(crate) fn on_capacity(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.flush_replies(conn, fx);
         let replaying = self
             .sessions

@@ -3,7 +3,7 @@
 use super::Host;
 use crate::conn::{C, Conn, Input, PONG, Phase};
 use bytes::Bytes;
-use drover_engine::core::outbox::{MESSAGES_MAX, Outbound, Room};
+use drover_engine::core::outbox::{Capacity, MESSAGES_MAX, Outbound};
 use drover_engine::core::{CloseHow, CloseReason};
 use drover_engine::{Event, Opening, Peer, Protocol};
 
@@ -178,8 +178,8 @@ impl Host {
         self.out.conns[c.0].inbox.len()
     }
 
-    pub fn room(&self, c: C) -> Room {
-        self.out.conns[c.0].outbox.room()
+    pub fn capacity(&self, c: C) -> Capacity {
+        self.out.conns[c.0].outbox.capacity()
     }
 
     pub fn is_authenticated(&self, c: C) -> bool {

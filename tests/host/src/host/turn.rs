@@ -201,11 +201,11 @@ impl Host {
                 }
             } else if let Some(at) = self.out.resumed.pop_front() {
                 self.read(at, self.reads_per_turn);
-            } else if let Some(at) = self.out.roomy.pop_front() {
+            } else if let Some(at) = self.out.with_capacity.pop_front() {
                 let Conn { shard, id, .. } = self.out.conns[at];
                 if self.out.conns[at].is_open() {
                     self.on(shard, |shard, now, fx| {
-                        shard.handle(now, Event::Room { conn: id }, fx)
+                        shard.handle(now, Event::Capacity { conn: id }, fx)
                     });
                 }
             } else if let Some(at) = self.out.written.pop_front() {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use drover_engine::core::effects::{
     ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
 };
-use drover_engine::core::outbox::{Outbound, Room};
+use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
     CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
@@ -342,8 +342,8 @@ impl ShardEffects<'_> {
 
 /// Clients read at once, so an outbox always has room.
 impl ConnectionEffects for ShardEffects<'_> {
-    fn room(&mut self, conn: ConnId) -> Room {
-        self.line(conn).map_or(Room::NONE, |_| Room::ALL)
+    fn capacity(&mut self, conn: ConnId) -> Capacity {
+        self.line(conn).map_or(Capacity::NONE, |_| Capacity::ALL)
     }
 
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool {
@@ -359,9 +359,9 @@ impl ConnectionEffects for ShardEffects<'_> {
 
     fn media(&mut self, _: ConnId, _: &Bytes) {}
 
-    fn watch_room(&mut self, conn: ConnId) {
+    fn watch_capacity(&mut self, conn: ConnId) {
         if self.line(conn).is_some() {
-            self.notify(ShardEvent::Room { conn });
+            self.notify(ShardEvent::Capacity { conn });
         }
     }
 

@@ -10,7 +10,7 @@ use drover_engine::Cause;
 use drover_engine::core::effects::{
     ConnectionEffects, SingleNode, SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects,
 };
-use drover_engine::core::outbox::{Outbound, Room};
+use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Mail, Migration, Request, Ticket};
 
@@ -100,14 +100,14 @@ impl ShardEffects<'_> {
 }
 
 impl ConnectionEffects for ShardEffects<'_> {
-    fn room(&mut self, conn: ConnId) -> Room {
+    fn capacity(&mut self, conn: ConnId) -> Capacity {
         let Some(line) = self.line_if_open(conn) else {
-            return Room::NONE;
+            return Capacity::NONE;
         };
-        if !self.host.net.conns[line].outbox.room().is_half() {
+        if !self.host.net.conns[line].outbox.capacity().is_half() {
             self.flush(line);
         }
-        self.host.net.conns[line].outbox.room()
+        self.host.net.conns[line].outbox.capacity()
     }
 
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool {
@@ -123,7 +123,7 @@ impl ConnectionEffects for ShardEffects<'_> {
         }
     }
 
-    fn watch_room(&mut self, conn: ConnId) {
+    fn watch_capacity(&mut self, conn: ConnId) {
         if let Some(line) = self.line_if_open(conn) {
             self.host.net.conns[line].watched = true;
             self.host.net.mark_dirty(line);
@@ -150,7 +150,7 @@ impl ConnectionEffects for ShardEffects<'_> {
             return;
         };
         self.scenario.pinged(line, self.host);
-        if self.host.net.conns[line].outbox.room().messages > 0 {
+        if self.host.net.conns[line].outbox.capacity().messages > 0 {
             self.control(line, PING_FRAME);
         }
     }

@@ -291,8 +291,8 @@ impl Net {
         loop {
             let mut taken = 0;
             for slice in conn.outbox.pieces().take(SLICES_PER_STEP) {
-                let room = conn.socket_max.saturating_sub(conn.socket.len());
-                let part = slice.len().min(room);
+                let capacity = conn.socket_max.saturating_sub(conn.socket.len());
+                let part = slice.len().min(capacity);
                 conn.socket.extend_from_slice(&slice[..part]);
                 taken += part;
                 let mut at = 0;
@@ -327,7 +327,7 @@ impl Net {
         // An engine that waits for room is told once a quarter of the outbox is free. As in the real transport, it is
         // not told while the socket takes nothing.
         let is_stuck = !moved && !conn.outbox.is_empty();
-        if conn.watched && !is_stuck && conn.outbox.room().is_quarter() {
+        if conn.watched && !is_stuck && conn.outbox.capacity().is_quarter() {
             conn.watched = false;
             self.has_room.push_back(line);
         }

@@ -182,7 +182,7 @@ impl World {
             } else if let Some(line) = net.resumed.pop_front() {
                 self.read(line);
             } else if let Some(line) = net.has_room.pop_front() {
-                self.notify_engine(line, |conn| Event::Room { conn });
+                self.notify_engine(line, |conn| Event::Capacity { conn });
             } else {
                 return notified;
             }

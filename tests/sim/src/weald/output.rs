@@ -20,7 +20,7 @@ const NO_WORKSPACE: usize = usize::MAX;
 
 impl Environment<'_> {
     /// Takes `run`, a batch of messages from the engine, and queues it in the outbox of the connection `line`. It goes
-    /// in the durable lane, which never drops a message. Returns whether it fits.
+    /// in the durable queue, which never drops a message. Returns whether it fits.
     pub(super) fn send(&mut self, line: Line, run: Outbound) -> bool {
         let Some(saboteur) = &mut self.state.saboteur else {
             return self.queue(line, run);
@@ -46,7 +46,7 @@ impl Environment<'_> {
         };
         for (to, way) in saboteur.routes_media(line, message) {
             match way {
-                MediaRoute::Lane => self.queue_media(to, message),
+                MediaRoute::MediaQueue => self.queue_media(to, message),
                 MediaRoute::Behind(run) => {
                     self.queue(to, run);
                 }
@@ -91,12 +91,12 @@ impl Environment<'_> {
                 tag::WRAP | tag::DROP | tag::KEYS | tag::WAKE => self.check_answer(line, message),
                 tag::CALL => self.model.calls.reaches(line, message),
                 tag::MEDIA => {
-                    // Only a saboteur queues MEDIA here instead of in the media lane, and then `bytes` is this one
-                    // message. It is added to the model of the media lane, whose checks must detect the fault.
+                    // Only a saboteur queues MEDIA here instead of in the media queue, and then `bytes` is this one
+                    // message. It is added to the model of the media queue, whose checks must detect the fault.
                     let mono_ms = self.host.now().mono.as_ms();
                     self.model.calls.reaches(line, message);
-                    let shed_by_real_lane = None;
-                    self.model.calls.queues(line, mono_ms, &bytes, shed_by_real_lane);
+                    let shed_by_real_queue = None;
+                    self.model.calls.queues(line, mono_ms, &bytes, shed_by_real_queue);
                 }
                 _ => {}
             }
@@ -113,10 +113,10 @@ impl Environment<'_> {
 
         // The engine may send media to a connection whose end it has not been told of yet. Such media is discarded.
         if self.host.net.conns[line].is_open() {
-            let (mono_ms, lane_ms) = self.lane_clock();
+            let (mono_ms, queue_ms) = self.queue_clock();
             let shed = self.host.net.conns[line]
                 .outbox
-                .push_media(MonoTime::from_ms(lane_ms), message.clone())
+                .push_media(MonoTime::from_ms(queue_ms), message.clone())
                 .total();
             self.model.calls.queues(line, mono_ms, message, Some(shed));
             self.host.net.mark_dirty(line);
@@ -128,22 +128,22 @@ impl Environment<'_> {
     pub(super) fn expire_media(&mut self, line: Line) {
         let conn = &self.host.net.conns[line];
         if conn.outbox.carries_media() && !conn.is_gone() {
-            let (mono_ms, lane_ms) = self.lane_clock();
+            let (mono_ms, queue_ms) = self.queue_clock();
             let shed = self.host.net.conns[line]
                 .outbox
-                .expire_media(MonoTime::from_ms(lane_ms))
+                .expire_media(MonoTime::from_ms(queue_ms))
                 .total();
             self.model.calls.expires(line, mono_ms, shed);
         }
     }
 
-    /// Returns the relay's monotonic time, and the time to give to the outbox's media lane. The two differ only if a
+    /// Returns the relay's monotonic time, and the time to give to the outbox's media queue. The two differ only if a
     /// saboteur changes the second.
-    fn lane_clock(&mut self) -> (u64, u64) {
+    fn queue_clock(&mut self) -> (u64, u64) {
         let mono_ms = self.host.now().mono.as_ms();
         let saboteur = self.state.saboteur.as_mut();
-        let lane_ms = saboteur.map_or(mono_ms, |saboteur| saboteur.lane_time(mono_ms));
-        (mono_ms, lane_ms)
+        let queue_ms = saboteur.map_or(mono_ms, |saboteur| saboteur.queue_time(mono_ms));
+        (mono_ms, queue_ms)
     }
 
     /// The engine sends wakes to the push gateway.

@@ -12,7 +12,7 @@ mod list_with_a_hole;
 mod logged_token;
 mod lost_notice;
 mod media_after_eviction;
-mod media_in_durable_lane;
+mod media_in_durable_queue;
 mod miscounted;
 mod newest_first;
 mod nothing_shed;
@@ -63,13 +63,13 @@ pub trait Saboteur {
         vec![(line, run)]
     }
 
-    /// Returns the connections and lanes in which a MEDIA message for `line` is queued.
+    /// Returns the connections and queues in which a MEDIA message for `line` is queued.
     fn routes_media(&mut self, line: Line, _message: &Bytes) -> Vec<(Line, MediaRoute)> {
-        vec![(line, MediaRoute::Lane)]
+        vec![(line, MediaRoute::MediaQueue)]
     }
 
-    /// Returns the time that the media lane sees in place of `mono_ms`.
-    fn lane_time(&mut self, mono_ms: u64) -> u64 {
+    /// Returns the time that the media queue sees in place of `mono_ms`.
+    fn queue_time(&mut self, mono_ms: u64) -> u64 {
         mono_ms
     }
 
@@ -86,9 +86,9 @@ pub trait Saboteur {
 
 /// Where a MEDIA message is queued.
 pub enum MediaRoute {
-    /// In the media lane.
-    Lane,
-    /// The MEDIA message is queued as this batch in the outbox's durable lane, behind the messages that wait there.
+    /// In the media queue.
+    MediaQueue,
+    /// The MEDIA message is queued as this batch in the outbox's durable queue, behind the messages that wait there.
     Behind(Outbound),
 }
 
@@ -137,9 +137,9 @@ pub const ALL: &[(&str, NewSaboteur)] = &[
     }),
     // An engine that keeps closed connections in their calls.
     ("seat-kept", || Box::<hidden_close::HiddenClose>::default()),
-    // An engine that queues audio behind the outbox's other messages, in the lane that never drops anything.
+    // An engine that queues audio behind the outbox's other messages, in the queue that never drops anything.
     ("audio-in-line", || {
-        Box::<media_in_durable_lane::MediaInDurableLane>::default()
+        Box::<media_in_durable_queue::MediaInDurableQueue>::default()
     }),
     // An engine that never drops media for its age.
     ("nothing-shed", || Box::<nothing_shed::NothingShed>::default()),

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::outbox::Outbound;
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{Caller, ConnId, Connections, Destination, Flow, Ticket};
-use drover_media::LaneLimit;
+use drover_media::QueueLimit;
 use hashbrown::HashMap;
 use std::any::Any;
 use std::collections::VecDeque;
@@ -49,9 +49,9 @@ struct Stream {
 enum Queued {
     /// Opens the stream with the name that the protocol gives it, such as a group's id, and its first message.
     Open([u8; 32], Outbound),
-    Send(Lane, Outbound),
+    Send(TrafficClass, Outbound),
     /// The first message after a restart, in which the protocol drops the stream's backlog except for
-    /// `Lane::Essential`. It is queued if essential messages must go first, or if the client's connection could not
+    /// `TrafficClass::Essential`. It is queued if essential messages must go first, or if the client's connection could not
     /// restart the stream. The owning node does not count it for flow control, so its bytes are not reported back.
     Notice(Outbound),
 }
@@ -65,8 +65,10 @@ impl Stream {
                     clients.open_stream(conn, number, *name, first.clone());
                     first.bytes.len() as u64
                 }
-                Queued::Send(lane, out) if clients.offer(conn, number, *lane, out) => out.bytes.len() as u64,
-                Queued::Notice(out) if clients.offer(conn, number, Lane::Replay, out) => 0,
+                Queued::Send(class, out) if clients.offer(conn, number, *class, out) => {
+                    out.bytes.len() as u64
+                }
+                Queued::Notice(out) if clients.offer(conn, number, TrafficClass::Replay, out) => 0,
                 _ => return,
             };
             self.queue.pop_front();
@@ -76,14 +78,18 @@ impl Stream {
 
     /// Drops the queued output that is not essential, and restarts the stream with `first`.
     fn restart(&mut self, conn: ConnId, number: StreamNumber, first: Outbound, clients: &mut dyn Clients) {
-        let is_essential =
-            |queued: &Queued| matches!(queued, Queued::Open(..) | Queued::Send(Lane::Essential, _));
+        let is_essential = |queued: &Queued| {
+            matches!(
+                queued,
+                Queued::Open(..) | Queued::Send(TrafficClass::Essential, _)
+            )
+        };
         // Essential messages, which the client could not fetch again, survive the restart. If one is at the front of
         // the queue, the restart's message is queued behind it. The QUIC front end applies the same rule.
         let is_essential_next = self.queue.front().is_some_and(is_essential);
 
         self.queue.retain(|queued| {
-            if let Queued::Send(Lane::Live | Lane::Replay, out) = queued {
+            if let Queued::Send(TrafficClass::Live | TrafficClass::Replay, out) = queued {
                 self.taken += out.bytes.len() as u64;
             }
             is_essential(queued)
@@ -207,8 +213,12 @@ impl Forwarded {
                 Record::OpenStream { stream, name, frames } => {
                     self.on_stream(conn, stream, Queued::Open(name, outbound(frames)), clients);
                 }
-                Record::SendOn { stream, lane, frames } => {
-                    self.on_stream(conn, stream, Queued::Send(lane, outbound(frames)), clients);
+                Record::SendOn {
+                    stream,
+                    class,
+                    frames,
+                } => {
+                    self.on_stream(conn, stream, Queued::Send(class, outbound(frames)), clients);
                 }
                 Record::RestartStream { stream, frames } => {
                     self.streams
@@ -240,7 +250,7 @@ impl Forwarded {
 pub(super) struct Accepting {
     state: Arc<State>,
     /// Tells which frames are video.
-    lane_limit: LaneLimit,
+    queue_limit: QueueLimit,
     shard: usize,
     clients: Connections<Forwarded>,
     /// Connections that may have records to send.
@@ -262,10 +272,10 @@ pub(super) struct Accepting {
 }
 
 impl Accepting {
-    pub(super) fn new(state: Arc<State>, lane_limit: LaneLimit, batch: Arc<Batch>, shard: usize) -> Self {
+    pub(super) fn new(state: Arc<State>, queue_limit: QueueLimit, batch: Arc<Batch>, shard: usize) -> Self {
         Self {
             state,
-            lane_limit,
+            queue_limit,
             shard,
             clients: Connections::default(),
             dirty: Vec::new(),
@@ -393,7 +403,7 @@ impl Forwarder for Accepting {
     fn event(&mut self, now: MonoTime, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
         // This count only estimates the load, from which `Batch` decides how long to hold the commands.
         self.messages += 1;
-        let lane_limit = self.lane_limit;
+        let queue_limit = self.queue_limit;
         let Some((client, commands)) = self.get_and_mark_dirty(conn) else {
             // The connection is not forwarded, so its input has nowhere to go.
             return Flow::Pause;
@@ -415,7 +425,7 @@ impl Forwarder for Accepting {
             ClientEvent::Text => client.input_bytes += pipe.put(Record::Text) as u64,
             ClientEvent::Datagram(message) => {
                 let payload = message.payload();
-                let is_video = lane_limit.video_in(payload).is_some();
+                let is_video = queue_limit.video_in(payload).is_some();
                 pipe.put_unreliable(
                     Record::Datagram { payload },
                     payload.len(),

@@ -19,10 +19,10 @@ use crate::front_end::multiplexer::{
 use crate::limits::connections::Permit;
 use bytes::Bytes;
 use drover_common::time::MonoTime;
-use drover_engine::core::outbox::{Outbound, Outbox, Room};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::outbox::{Capacity, Outbound, Outbox};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
-use drover_media::{Drops, LaneLimit, Reason};
+use drover_media::{Drops, QueueLimit, Reason};
 use drover_storage::cluster::Slot;
 use drover_wire::quic::Features;
 use hashbrown::HashMap;
@@ -148,7 +148,7 @@ impl From<ChannelId> for u64 {
 pub(super) struct Owning {
     state: Arc<State>,
     /// Tells which frames are video.
-    lane_limit: LaneLimit,
+    queue_limit: QueueLimit,
     guests: HashMap<u64, Box<Guest>>,
     opened: VecDeque<Box<Opened>>,
     /// The keys of the forwarded connections that may have an event for the shard loop.
@@ -162,10 +162,10 @@ pub(super) struct Owning {
 }
 
 impl Owning {
-    pub(super) fn new(state: Arc<State>, lane_limit: LaneLimit) -> Self {
+    pub(super) fn new(state: Arc<State>, queue_limit: QueueLimit) -> Self {
         Self {
             state,
-            lane_limit,
+            queue_limit,
             guests: HashMap::new(),
             opened: VecDeque::new(),
             ready: VecDeque::new(),
@@ -198,7 +198,7 @@ impl Owning {
         message: &[u8],
         now: MonoTime,
     ) -> Option<bool> {
-        let is_video = self.lane_limit.video_in(payload(message)).is_some();
+        let is_video = self.queue_limit.video_in(payload(message)).is_some();
         let mut commands = mem::take(&mut self.commands);
         let is_sent = self.with(channel, |guest| {
             guest
@@ -408,20 +408,20 @@ impl Streams for Owning {
         });
     }
 
-    fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room> {
-        self.with(channel, |guest| guest.output.room(stream, &mut guest.pipe))?
+    fn capacity_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Capacity> {
+        self.with(channel, |guest| guest.output.capacity(stream, &mut guest.pipe))?
     }
 
     fn send_on(
         &mut self,
         channel: ChannelId,
         stream: StreamNumber,
-        lane: Lane,
+        class: TrafficClass,
         out: Outbound,
         outbox: &mut Outbox,
     ) -> bool {
         self.with(channel, |guest| {
-            guest.output.send(stream, lane, out, outbox, &mut guest.pipe)
+            guest.output.send(stream, class, out, outbox, &mut guest.pipe)
         }) == Some(true)
     }
 

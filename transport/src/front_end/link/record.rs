@@ -9,7 +9,7 @@
 
 use crate::front_end::forwarder::Client;
 use crate::front_end::framing::Failure;
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CloseHow, CloseReason, Destination, Protocol};
 use drover_storage::cluster::{NodeId, Slot};
 use drover_wire::quic::Features;
@@ -151,7 +151,7 @@ macro_rules! choices {
 choices! {
     bool { 0 false, 1 true }
     Failure { 0 Self::Oversize, 1 Self::Protocol }
-    Lane { 0 Self::Live, 1 Self::Replay, 2 Self::Essential }
+    TrafficClass { 0 Self::Live, 1 Self::Replay, 2 Self::Essential }
     CloseHow { 0 Self::Flush, 1 Self::Restart, 2 Self::Evict }
     CloseReason {
         0 Self::Client, 1 Self::HandshakeDeadline, 2 Self::IdleDeadline, 3 Self::Evicted, 4 Self::Protocol,
@@ -276,7 +276,7 @@ records! {
     53 MessageLimit { bytes: u32 },
     54 WatchWritten,
     55 OpenStream { stream: StreamNumber, name: [u8; 32], frames: Frames<'a> },
-    56 SendOn { stream: StreamNumber, lane: Lane, frames: Frames<'a> },
+    56 SendOn { stream: StreamNumber, class: TrafficClass, frames: Frames<'a> },
     57 RestartStream { stream: StreamNumber, frames: Frames<'a> },
     58 Close { how: CloseHow, reason: CloseReason, code: Option<u16> },
 }
@@ -409,7 +409,7 @@ pub mod fuzzing {
             Record::MessageLimit { bytes: 12 },
             Record::WatchWritten,
             Record::OpenStream { stream, name: [13; 32], frames },
-            Record::SendOn { stream, lane: Lane::Essential, frames },
+            Record::SendOn { stream, class: TrafficClass::Essential, frames },
             Record::RestartStream { stream, frames },
             Record::Close { how: CloseHow::Restart, reason: CloseReason::Shutdown, code: Some(1012) },
         ];

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use datagrams::Datagrams;
 use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbox;
-use drover_media::{Drops, Lane, Reason, Unconfirmed};
+use drover_media::{Drops, MediaQueue, Reason, Unconfirmed};
 use elastic::Elastic;
 use quinn_proto::{Connection, PathStats, Transmit};
 use silence::Silence;
@@ -283,7 +283,7 @@ impl Gate {
         &mut self,
         quic: &mut Connection,
         outbox: &mut Outbox,
-        queue: Option<&mut Lane>,
+        queue: Option<&mut MediaQueue>,
         now: MonoTime,
     ) -> Drops {
         let mut shed = self.limit.before_write(outbox, now);
@@ -304,14 +304,14 @@ impl Gate {
     pub(super) fn after_write(
         &mut self,
         outbox: &Outbox,
-        queue: Option<&Lane>,
+        queue: Option<&MediaQueue>,
         bytes: usize,
         did_groups_wait: bool,
         do_stored_wait: bool,
         now: MonoTime,
     ) {
         self.video
-            .set_queued(outbox.has_video() || queue.is_some_and(Lane::has_video));
+            .set_queued(outbox.has_video() || queue.is_some_and(MediaQueue::has_video));
         self.elastic.set_waiting(self.video.is_queued(), do_stored_wait);
         if did_groups_wait || self.limit.had_durable() {
             self.limit.wrote_durable(bytes, now);

@@ -162,11 +162,11 @@ impl Transport for QuicListener {
             config: Arc::new(self),
         });
 
-        let lane_limit = relay.options.lane_limit();
+        let queue_limit = relay.options.queue_limit();
         for (sockets, key) in bound {
             for (shard, udp) in sockets.into_iter().enumerate() {
                 let quic = relay.multiplexer(shard, |multiplexer_index| {
-                    Quic::new(multiplexer_index, shard, shards, lane_limit)
+                    Quic::new(multiplexer_index, shard, shards, queue_limit)
                 });
                 quic.connections
                     .ports

@@ -19,9 +19,9 @@ use crate::front_end::framing::{Framed, payload};
 use crate::front_end::multiplexer::TakenMedia;
 use bytes::{Buf as _, Bytes};
 use drover_common::time::MonoTime;
-use drover_engine::core::outbox::{Outbox, Room};
+use drover_engine::core::outbox::{Capacity, Outbox};
 use drover_engine::core::streams::StreamNumber;
-use drover_media::{Drops, Lane, LaneLimit};
+use drover_media::{Drops, MediaQueue, QueueLimit};
 use drover_wire::quic::{ALPN, Features, StreamHeader};
 use hashbrown::HashMap;
 use quinn_proto::{Connection, StreamId};
@@ -78,7 +78,7 @@ fn media_chunk<'a>(
 /// The stream for the media of a client that takes datagrams, as far as it cannot travel in those.
 struct MediaStream {
     sender: Sender,
-    queue: Lane,
+    queue: MediaQueue,
 }
 
 /// The outbound queues of a QUIC connection. The `outbox` parameter of the methods is the connection's main outbox,
@@ -87,7 +87,7 @@ struct MediaStream {
 pub(crate) struct Output {
     pub(super) features: Features,
     /// What bounds the queues of MEDIA.
-    pub(super) lane_limit: LaneLimit,
+    pub(super) queue_limit: QueueLimit,
     /// The WebTransport session that streams and datagrams belong to.
     pub(super) session: Option<StreamId>,
     pub(super) control: Sender,
@@ -111,7 +111,7 @@ pub(crate) struct Output {
     /// The size of all messages in the groups' queues, in outbox cost: their payload bytes plus a fixed amount per
     /// message.
     pub(super) queued_cost: usize,
-    /// The bytes that [`Self::room`] has passed to quinn-proto to make room in a queue. The next [`Self::write`] adds
+    /// The bytes that [`Self::capacity`] has passed to quinn-proto to make room in a queue. The next [`Self::write`] adds
     /// them to the byte count that it returns.
     written_for_room: usize,
     /// The [`Fence`]s of the groups that have messages in the connection's outbox. Until the outbox is empty, every
@@ -242,7 +242,7 @@ impl Output {
             // One frame that is too large for a datagram opens the media stream, which brings the cap for slow paths. Behind
             // a queue that another flow fills, that cap holds the rate down, and so confirms itself. It stays only if no
             // model keeps a download from filling a slow path's queue, and never for the lab's unmarked video.
-            if gate.elastic.has_model() || matches!(self.lane_limit, LaneLimit::Lab) {
+            if gate.elastic.has_model() || matches!(self.queue_limit, QueueLimit::Lab) {
                 gate.uncap_slow_path();
             }
         }
@@ -259,7 +259,7 @@ impl Output {
         now: MonoTime,
     ) -> Option<TakenMedia> {
         // Video needs a stream. A group of pictures has hundreds of pieces, and one that is lost spoils the rest.
-        if self.lane_limit.video_in(payload(message)).is_some() {
+        if self.queue_limit.video_in(payload(message)).is_some() {
             let gate = self
                 .gate
                 .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
@@ -292,11 +292,11 @@ impl Output {
     }
 
     /// The queue of the media stream. `None` if media uses the control stream.
-    fn media_queue(&mut self, quic: &mut Connection, now: MonoTime) -> Option<&mut Lane> {
+    fn media_queue(&mut self, quic: &mut Connection, now: MonoTime) -> Option<&mut MediaQueue> {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
-            let queue = Lane::new(self.lane_limit);
+            let queue = MediaQueue::new(self.queue_limit);
             self.media = Some(Box::new(MediaStream { sender, queue }));
             self.carry_media(quic, now);
         }
@@ -336,7 +336,7 @@ impl Output {
         (bytes, shed)
     }
 
-    /// Lets video and stored messages [share the path](Lane::share_path) after a write. Returns whether that has released
+    /// Lets video and stored messages [share the path](MediaQueue::share_path) after a write. Returns whether that has released
     /// a video which now has the path to itself.
     fn share_path(&mut self, outbox: &mut Outbox, written_bytes: usize) -> bool {
         let Some(gate) = &self.gate else {
@@ -352,9 +352,9 @@ impl Output {
 
         let mut is_released = false;
         let queue = self.media.as_mut().map(|media| &mut media.queue);
-        for lane in queue.into_iter().chain(outbox.lane()) {
-            is_released |= lane.is_empty() && lane.has_video() && !do_stored_wait;
-            lane.share_path(written_bytes, do_stored_wait);
+        for media_queue in queue.into_iter().chain(outbox.media_queue()) {
+            is_released |= media_queue.is_empty() && media_queue.has_video() && !do_stored_wait;
+            media_queue.share_path(written_bytes, do_stored_wait);
         }
         is_released
     }
@@ -382,9 +382,9 @@ impl Output {
         quic.set_send_window(window.min(self.send_window));
 
         // A whole picture in one chunk costs least. But frames in a chunk cannot expire, so voice keeps its chunks short.
-        let media_chunk_bytes = match self.lane_limit {
-            LaneLimit::Lab => RUN_BYTES_MAX,
-            LaneLimit::Frames => CHUNK_BYTES,
+        let media_chunk_bytes = match self.queue_limit {
+            QueueLimit::Lab => RUN_BYTES_MAX,
+            QueueLimit::Frames => CHUNK_BYTES,
         };
 
         let mut bytes = 0;
@@ -400,7 +400,11 @@ impl Output {
         }
 
         // Speech on the control stream waits for the rest of a begun message, which therefore must not wait for the model.
-        let speech_bytes = |outbox: &mut Outbox| outbox.lane().map_or(0, |lane| lane.bytes_ahead_of_video());
+        let speech_bytes = |outbox: &mut Outbox| {
+            outbox
+                .media_queue()
+                .map_or(0, |media_queue| media_queue.bytes_ahead_of_video())
+        };
         self.control.is_elastic &= speech_bytes(outbox) == 0;
         bytes += self
             .control
@@ -414,7 +418,8 @@ impl Output {
                     return chunk;
                 }
 
-                let has_only_short_answers = Room::ALL.cost - outbox.room().cost <= SHORT_ANSWERS_COST_MAX;
+                let has_only_short_answers =
+                    Capacity::ALL.cost - outbox.capacity().cost <= SHORT_ANSWERS_COST_MAX;
                 let urgent_bytes = if has_only_short_answers && !outbox.has_media() {
                     usize::MAX
                 } else {
@@ -439,7 +444,7 @@ impl Output {
             self.fences.clear();
         }
 
-        // Also count what `Self::room` has written since the last call, which has not been reported yet.
+        // Also count what `Self::capacity` has written since the last call, which has not been reported yet.
         bytes += self.write_groups(quic) + mem::take(&mut self.written_for_room);
         self.new_bytes += bytes;
         bytes

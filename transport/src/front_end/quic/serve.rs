@@ -21,11 +21,11 @@ use crate::limits::timeouts::LINGER_MS;
 use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_engine::Cause;
-use drover_engine::core::outbox::{Outbound, Outbox, Room};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::outbox::{Capacity, Outbound, Outbox};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, ConnPhase};
 use drover_media::Drops;
-use drover_media::LaneLimit;
+use drover_media::QueueLimit;
 use drover_wire::quic::CloseCode;
 use std::any::Any;
 use std::collections::VecDeque;
@@ -93,14 +93,14 @@ pub(crate) struct Quic {
     /// The operator's pending requests for a list of connections. In each turn, only the first one is worked on.
     listings: VecDeque<Listing>,
     copies: SharedCopies,
-    lane_limit: LaneLimit,
+    queue_limit: QueueLimit,
     /// The load since [`Multiplexer::take_work`] was last called, from which the shard derives its batching delay. The
     /// unit is one message, and the `_WEIGHT` constants convert datagrams and packets to it.
     work: u64,
 }
 
 impl Quic {
-    pub(super) fn new(index: u8, shard: usize, shards: usize, lane_limit: LaneLimit) -> Self {
+    pub(super) fn new(index: u8, shard: usize, shards: usize, queue_limit: QueueLimit) -> Self {
         Self {
             connections: Connections::new(shard, shards),
             index,
@@ -109,7 +109,7 @@ impl Quic {
             reading: None,
             listings: VecDeque::new(),
             copies: SharedCopies::default(),
-            lane_limit,
+            queue_limit,
             work: 0,
         }
     }
@@ -398,7 +398,7 @@ impl Channels for Quic {
         if let Framer::Other(framed) = framer {
             self.connections.with(channel.into(), |connection| {
                 connection.output.features = framed.framing.features();
-                connection.output.lane_limit = self.lane_limit;
+                connection.output.queue_limit = self.queue_limit;
             });
         }
     }
@@ -500,9 +500,9 @@ impl Streams for Quic {
         });
     }
 
-    fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room> {
+    fn capacity_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Capacity> {
         self.with(channel, |connection| {
-            connection.output.room(&mut connection.quic, stream)
+            connection.output.capacity(&mut connection.quic, stream)
         })?
     }
 
@@ -510,14 +510,14 @@ impl Streams for Quic {
         &mut self,
         channel: ChannelId,
         stream: StreamNumber,
-        lane: Lane,
+        class: TrafficClass,
         out: Outbound,
         outbox: &mut Outbox,
     ) -> bool {
         self.connections.with(channel.into(), |connection| {
             connection
                 .output
-                .send(&mut connection.quic, stream, lane, out, outbox, &mut self.copies)
+                .send(&mut connection.quic, stream, class, out, outbox, &mut self.copies)
         }) == Some(true)
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, cost};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{
     Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Connections, Destination, Flow, Inbound, Mail,
     Migration, Now, Opening, Placement, Protocol, Ticket, Tickets,
@@ -107,12 +107,15 @@ impl Script {
         };
         while numbers.start < numbers.end {
             let (out, stream) = (framed(numbered(numbers.start, *size)), StreamNumber(*stream));
-            let room = fx.room_on(conn, stream);
-            if room.messages == 0 || room.cost < out.cost as usize {
+            let capacity = fx.capacity_on(conn, stream);
+            if capacity.messages == 0 || capacity.cost < out.cost as usize {
                 let _ = self.log.send(format!("full at {}", numbers.start));
-                return fx.watch_room(conn);
+                return fx.watch_capacity(conn);
             }
-            assert!(fx.send_on(conn, stream, Lane::Live, out), "there was room");
+            assert!(
+                fx.send_on(conn, stream, TrafficClass::Live, out),
+                "there was room"
+            );
             numbers.start += 1;
         }
     }
@@ -220,7 +223,7 @@ impl Rules for Script {
             ),
             _ => {
                 let out = framed(message);
-                fx.room(conn);
+                fx.capacity(conn);
                 assert!(fx.datagram(conn, &out.bytes) || fx.send(conn, out));
             }
         }
@@ -259,7 +262,7 @@ impl Rules for Script {
         }
     }
 
-    fn room(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn capacity(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.flood(conn, fx);
     }
 

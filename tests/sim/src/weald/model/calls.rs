@@ -1,7 +1,7 @@
-//! The model of calls (docs/protocol/calls.md): who is in each, the rate limits, and each connection's media lane. For
+//! The model of calls (docs/protocol/calls.md): who is in each, the rate limits, and each connection's media queue. For
 //! every CALL and MEDIA it predicts the refusal or the recipients, and compares that with the frames that the relay
 //! queues and with the change in the relay's counters. `ring` holds the rules for CALL, `budget` the rate limits, and
-//! `media_queue` the lane. A `Line` identifies a connection.
+//! `media_queue` the queue. A `Line` identifies a connection.
 //!
 //! The relay can end a session without the model noticing, because the close waits behind the session's last answers in
 //! a full queue. So the model tolerates missing recipients, but only while the relay counts fewer sessions than the
@@ -441,17 +441,17 @@ impl Calls {
         }
     }
 
-    // ---- each connection's media lane, the queue of MEDIA that waits to be written to it
+    // ---- each connection's media queue, the queue of MEDIA that waits to be written to it
 
-    /// Adds a MEDIA message to the model of the connection's media lane. `shed` is the number of older frames that the
-    /// real lane dropped at this point, if known, and must match the model's number.
+    /// Adds a MEDIA message to the model of the connection's media queue. `shed` is the number of older frames that the
+    /// real queue dropped at this point, if known, and must match the model's number.
     pub(crate) fn queues(&mut self, line: Line, mono_ms: u64, message: &[u8], shed: Option<usize>) {
         let queue = &mut self.connections.entry(line).or_default().media_queue;
         let expected = queue.push(mono_ms, message);
         self.shed(line, expected, shed.unwrap_or(expected));
     }
 
-    /// Checks that `shed`, the number of frames that the connection's media lane has just dropped as too old, matches
+    /// Checks that `shed`, the number of frames that the connection's media queue has just dropped as too old, matches
     /// the model's number.
     pub(crate) fn expires(&mut self, line: Line, mono_ms: u64, shed: usize) {
         if let Some(talker) = self.connections.get_mut(&line) {

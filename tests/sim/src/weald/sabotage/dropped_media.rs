@@ -15,7 +15,7 @@ impl Saboteur for DroppedMedia {
         if line == forgotten {
             Vec::new()
         } else {
-            vec![(line, MediaRoute::Lane)]
+            vec![(line, MediaRoute::MediaQueue)]
         }
     }
 }

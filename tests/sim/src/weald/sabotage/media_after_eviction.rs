@@ -20,6 +20,6 @@ impl Saboteur for MediaAfterEviction {
 
     fn routes_media(&mut self, line: Line, _: &Bytes) -> Vec<(Line, MediaRoute)> {
         let all = self.evicted.iter().chain([&line]);
-        all.map(|line| (*line, MediaRoute::Lane)).collect()
+        all.map(|line| (*line, MediaRoute::MediaQueue)).collect()
     }
 }

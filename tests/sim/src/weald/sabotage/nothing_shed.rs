@@ -1,4 +1,4 @@
-//! Injected fault: stops the media lane's clock, so that stale media is never dropped.
+//! Injected fault: stops the media queue's clock, so that stale media is never dropped.
 
 use super::Saboteur;
 
@@ -6,7 +6,7 @@ use super::Saboteur;
 pub(super) struct NothingShed;
 
 impl Saboteur for NothingShed {
-    fn lane_time(&mut self, _: u64) -> u64 {
+    fn queue_time(&mut self, _: u64) -> u64 {
         0
     }
 }

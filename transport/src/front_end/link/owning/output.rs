@@ -9,8 +9,8 @@ use crate::front_end::link::pipe::Pipe;
 use crate::front_end::link::record::{Frames, Record};
 use crate::front_end::multiplexer::Flushed;
 use bytes::Bytes;
-use drover_engine::core::outbox::{Outbound, Outbox, Room};
-use drover_engine::core::streams::{Lane, SHARED_COST_MAX, StreamNumber, StreamQueue};
+use drover_engine::core::outbox::{Capacity, Outbound, Outbox};
+use drover_engine::core::streams::{SHARED_COST_MAX, StreamNumber, StreamQueue, TrafficClass};
 use drover_media::Drops;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
@@ -59,14 +59,19 @@ impl Stream {
     fn write(&mut self, stream: StreamNumber, amount: Amount, totals: &mut Totals, pipe: &mut Pipe) -> usize {
         let mut bytes = 0;
         while (amount == Amount::Everything || self.has_window(totals))
-            && let Some((message, lane)) = self.queue.pop(&mut totals.queued)
+            && let Some((message, class)) = self.queue.pop(&mut totals.queued)
         {
             let name = self.name;
             let frames = Frames(&message);
-            let is_this = |first: &mut Bytes| lane == Lane::Essential && first.as_ptr() == message.as_ptr();
+            let is_this =
+                |first: &mut Bytes| class == TrafficClass::Essential && first.as_ptr() == message.as_ptr();
             pipe.put(match self.openings.pop_front_if(is_this) {
                 Some(_) => Record::OpenStream { stream, name, frames },
-                None => Record::SendOn { stream, lane, frames },
+                None => Record::SendOn {
+                    stream,
+                    class,
+                    frames,
+                },
             });
 
             self.in_flight += message.len() as u64;
@@ -96,7 +101,7 @@ pub(super) struct Outgoing {
     /// stream, the accepting node puts their messages on the main stream, where they must not overtake the outbox's.
     /// This node cannot tell whether that will happen.
     is_behind_outbox: bool,
-    /// Bytes that [`Self::room`] has sent since the last flush, to make room in a stream's queue. The next flush
+    /// Bytes that [`Self::capacity`] has sent since the last flush, to make room in a stream's queue. The next flush
     /// reports them to the shard loop in `Flushed::bytes`.
     sent_to_make_room: usize,
 }
@@ -111,18 +116,18 @@ impl Outgoing {
 
     /// Sends whole messages to the accepting node: first from the outbox, and then from the extra streams.
     pub(super) fn flush(&mut self, outbox: &mut Outbox, amount: Amount, pipe: &mut Pipe) -> Flushed {
-        let room = match amount {
+        let capacity = match amount {
             Amount::WithinWindow => self.limit.saturating_sub(self.sent),
             Amount::Everything => u64::MAX,
         };
 
         // Each buffer of the outbox (a run of messages) becomes one record. Messages are never split, so the last one
-        // may end beyond `room`.
+        // may end beyond `capacity`.
         let mut bytes = 0;
         for run in outbox.pieces() {
             let start = bytes;
             for message in messages(run) {
-                if bytes as u64 >= room {
+                if bytes as u64 >= capacity {
                     break;
                 }
                 bytes += message.len();
@@ -145,7 +150,7 @@ impl Outgoing {
             }
         }
 
-        // Also report what `Self::room` has sent since the last flush, which the shard loop has not counted yet.
+        // Also report what `Self::capacity` has sent since the last flush, which the shard loop has not counted yet.
         Flushed {
             bytes: bytes + std::mem::take(&mut self.sent_to_make_room),
             media_shed: Drops::NONE,
@@ -189,7 +194,10 @@ impl Outgoing {
         let stream = self.streams.entry(number).or_default();
         let opening = first.bytes.clone();
         stream.name = name;
-        if stream.queue.push(first, Lane::Essential, &mut self.totals.queued) {
+        if stream
+            .queue
+            .push(first, TrafficClass::Essential, &mut self.totals.queued)
+        {
             stream.openings.push_back(opening);
         }
     }
@@ -198,12 +206,12 @@ impl Outgoing {
     /// before it measures.
     ///
     /// `None` if the stream was never opened, so that its messages go to the outbox.
-    pub(super) fn room(&mut self, number: StreamNumber, pipe: &mut Pipe) -> Option<Room> {
+    pub(super) fn capacity(&mut self, number: StreamNumber, pipe: &mut Pipe) -> Option<Capacity> {
         let stream = self.streams.get_mut(&number)?;
-        if !self.is_behind_outbox && !stream.queue.room(self.totals.queued).is_half() {
+        if !self.is_behind_outbox && !stream.queue.capacity(self.totals.queued).is_half() {
             self.sent_to_make_room += stream.write(number, Amount::WithinWindow, &mut self.totals, pipe);
         }
-        Some(stream.queue.room(self.totals.queued))
+        Some(stream.queue.capacity(self.totals.queued))
     }
 
     /// Queues a message for an extra stream, or in the outbox if that stream was never opened. Returns `false` if the
@@ -211,17 +219,17 @@ impl Outgoing {
     pub(super) fn send(
         &mut self,
         number: StreamNumber,
-        lane: Lane,
+        class: TrafficClass,
         out: Outbound,
         outbox: &mut Outbox,
         pipe: &mut Pipe,
     ) -> bool {
-        if lane == Lane::Essential {
+        if class == TrafficClass::Essential {
             // Called for its effect: it makes room by sending what the window allows.
-            self.room(number, pipe);
+            self.capacity(number, pipe);
         }
         match self.streams.get_mut(&number) {
-            Some(stream) => stream.queue.push(out, lane, &mut self.totals.queued),
+            Some(stream) => stream.queue.push(out, class, &mut self.totals.queued),
             None => outbox.push(out),
         }
     }
@@ -232,7 +240,7 @@ impl Outgoing {
         // `first` is sent at once, ahead of the essential messages that stay queued. It must not overtake one that
         // opens the stream or is at the front of the queue, so refuse in those cases.
         let may_restart = |stream: &&mut Stream| {
-            stream.openings.is_empty() && !matches!(stream.queue.front(), Some((_, Lane::Essential)))
+            stream.openings.is_empty() && !matches!(stream.queue.front(), Some((_, TrafficClass::Essential)))
         };
         let Some(stream) = self.streams.get_mut(&number).filter(may_restart) else {
             return false;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use drover_common::time::MonoTime;
-use drover_media::limits::LANE_AGE_MS_MAX;
+use drover_media::limits::QUEUE_AGE_MS_MAX;
 use drover_media::{Drops, Reason};
 use quinn_proto::Connection;
 use std::collections::VecDeque;
@@ -67,7 +67,7 @@ impl Datagrams {
 
     /// Drops the datagrams that are too old at this time, and returns their number.
     pub(super) fn expire(&mut self, at: MonoTime) -> usize {
-        let is_old = |waiting: &Waiting| at.ms_since(waiting.queued_at) > LANE_AGE_MS_MAX;
+        let is_old = |waiting: &Waiting| at.ms_since(waiting.queued_at) > QUEUE_AGE_MS_MAX;
         let mut shed = 0;
         while self.waiting.front().is_some_and(is_old) {
             self.pop();
@@ -111,8 +111,8 @@ mod tests {
             .map(|number| datagrams.push(vec![number; 1000].into(), MonoTime::from_ms(number.into())));
         assert_eq!(shed, [0, 0, 0, 1]);
 
-        assert_eq!(datagrams.expire(MonoTime::from_ms(1 + LANE_AGE_MS_MAX)), 0);
-        assert_eq!(datagrams.expire(MonoTime::from_ms(2 + LANE_AGE_MS_MAX)), 1);
+        assert_eq!(datagrams.expire(MonoTime::from_ms(1 + QUEUE_AGE_MS_MAX)), 0);
+        assert_eq!(datagrams.expire(MonoTime::from_ms(2 + QUEUE_AGE_MS_MAX)), 1);
         assert_eq!(datagrams.pop().unwrap()[0], 2);
     }
 

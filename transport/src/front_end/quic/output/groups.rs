@@ -8,8 +8,8 @@ use crate::front_end::framing::payload;
 use crate::front_end::quic::gate::{Class, Gate};
 use crate::front_end::quic::quinn_internals::fence::{Fence, fenced};
 use bytes::Bytes;
-use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
-use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
+use drover_engine::core::outbox::{Capacity, Outbound, Outbox, cost};
+use drover_engine::core::streams::{StreamNumber, StreamQueue, TrafficClass};
 use drover_wire::id::GroupId;
 use drover_wire::quic::{Features, StreamHeader, put_frame};
 use quinn_proto::Connection;
@@ -26,7 +26,7 @@ pub(super) struct Group {
     pub(super) sender: Sender,
     queue: StreamQueue,
 
-    /// Each chunk with a `Lane::Essential` message, which the peer could not fetch again, holds a clone of this until
+    /// Each chunk with a `TrafficClass::Essential` message, which the peer could not fetch again, holds a clone of this until
     /// the peer has acknowledged it. The stream is not restarted while such a clone exists.
     unacked_essentials: Fence,
     /// Holds back the group's stream while earlier messages of the group are on the control stream.
@@ -55,10 +55,10 @@ impl Group {
             let mut is_essential = false;
             while chunk.len() < CHUNK_BYTES
                 && !is_essential
-                && let Some((message, lane)) = self.queue.pop(total_cost)
+                && let Some((message, class)) = self.queue.pop(total_cost)
             {
                 put_frame(payload(&message), &mut chunk);
-                is_essential = lane == Lane::Essential;
+                is_essential = class == TrafficClass::Essential;
             }
 
             // The stream cannot be restarted while an essential message is in flight. Such a message ends its chunk, so
@@ -80,7 +80,7 @@ impl Group {
     /// since a reset would lose those messages or let later ones overtake them.
     fn is_sending_essentials(&self) -> bool {
         Arc::strong_count(&self.unacked_essentials) > 1
-            || matches!(self.queue.front(), Some((_, Lane::Essential)))
+            || matches!(self.queue.front(), Some((_, TrafficClass::Essential)))
     }
 
     fn schedule_write(&mut self, stream: StreamNumber, active: &mut VecDeque<StreamNumber>) {
@@ -129,7 +129,11 @@ impl Output {
         group.opening_message = first.bytes.clone();
         match group.sender.id {
             // A full queue refuses the message. The engine also sends the SUB_ACK on the control stream.
-            Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.queued_cost)),
+            Some(_) => drop(
+                group
+                    .queue
+                    .push(first, TrafficClass::Essential, &mut self.queued_cost),
+            ),
             None => {
                 group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message))
             }
@@ -139,19 +143,19 @@ impl Output {
 
     /// The free capacity of a group stream's queue. If less than half is free, the groups' queues are flushed to
     /// quinn-proto before it is measured. `None` if the group uses the control stream.
-    pub(in crate::front_end::quic) fn room(
+    pub(in crate::front_end::quic) fn capacity(
         &mut self,
         quic: &mut Connection,
         stream: StreamNumber,
-    ) -> Option<Room> {
+    ) -> Option<Capacity> {
         let group = self
             .groups
             .get(&stream)
             .filter(|group| group.sender.id.is_some())?;
-        if !group.queue.room(self.queued_cost).is_half() {
+        if !group.queue.capacity(self.queued_cost).is_half() {
             self.written_for_room += self.write_groups(quic);
         }
-        Some(self.groups[&stream].queue.room(self.queued_cost))
+        Some(self.groups[&stream].queue.capacity(self.queued_cost))
     }
 
     /// Queues `out`, a batch (run) of messages, on the group's stream, or in `outbox` if the group has none. Returns
@@ -160,7 +164,7 @@ impl Output {
         &mut self,
         quic: &mut Connection,
         stream: StreamNumber,
-        lane: Lane,
+        class: TrafficClass,
         out: Outbound,
         outbox: &mut Outbox,
         copies: &mut SharedCopies,
@@ -170,7 +174,7 @@ impl Output {
         };
 
         // Only a live message may move the group off the control stream. A replay stays on the stream that it began on.
-        if group.sender.id.is_none() && lane == Lane::Live {
+        if group.sender.id.is_none() && class == TrafficClass::Live {
             group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message));
         }
         if group.sender.id.is_none() {
@@ -184,17 +188,17 @@ impl Output {
         // With nothing waiting, the run can be the stream's next chunk as it is. Skipping the queue lets all
         // subscribers share one copy in the stream's framing.
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
-        if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
+        if class == TrafficClass::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
             group.sender.unsent = copies.stream_chunk(iter::once(&out.bytes));
             group.sender.is_elastic = true;
             return true;
         }
 
         // The peer could not fetch a refused essential message again, so make room if less than half the queue is free.
-        if lane == Lane::Essential && !group.queue.room(self.queued_cost).is_half() {
+        if class == TrafficClass::Essential && !group.queue.capacity(self.queued_cost).is_half() {
             group.write(quic, &mut self.gate, &mut self.queued_cost);
         }
-        group.queue.push(out, lane, &mut self.queued_cost)
+        group.queue.push(out, class, &mut self.queued_cost)
     }
 
     /// Replaces a group's stream with a new one that begins with `first`, and drops its backlog except for the

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use camera::Camera;
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
-use drover_engine::core::streams::{Lane, StreamNumber};
-use drover_media::{Drops, LaneLimit, Reason};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
+use drover_media::{Drops, QueueLimit, Reason};
 use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use drover_wire::weald::frame::Frame;
@@ -233,13 +233,23 @@ impl World {
             .envelope_gap_ms
             .is_some_and(|gap_ms| ms.is_multiple_of(gap_ms))
             && ms >= setup.envelopes_from_ms
-            && output.room(quic, group).unwrap_or(self.outbox.room()).is_half()
+            && output
+                .capacity(quic, group)
+                .unwrap_or(self.outbox.capacity())
+                .is_half()
         {
             let (envelope, last) = (
                 framed(&message(self.envelopes, ENVELOPE_BYTES)),
                 &mut Default::default(),
             );
-            assert!(output.send(quic, group, Lane::Replay, envelope, &mut self.outbox, last));
+            assert!(output.send(
+                quic,
+                group,
+                TrafficClass::Replay,
+                envelope,
+                &mut self.outbox,
+                last
+            ));
             (self.envelopes, is_dirty) = (self.envelopes + 1, true);
         }
         if setup.chat_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) {
@@ -247,7 +257,7 @@ impl World {
             assert!(output.send(
                 quic,
                 group,
-                Lane::Live,
+                TrafficClass::Live,
                 chat,
                 &mut self.outbox,
                 &mut Default::default()
@@ -397,8 +407,8 @@ fn start(setup: Setup) -> World {
         outcome: Outcome::default(),
     };
     if world.setup.has_video {
-        world.outbox.limit_media(LaneLimit::Lab);
-        world.pair.connection.output.lane_limit = LaneLimit::Lab;
+        world.outbox.limit_media(QueueLimit::Lab);
+        world.pair.connection.output.queue_limit = QueueLimit::Lab;
     }
     world
 }

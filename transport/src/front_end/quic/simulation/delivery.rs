@@ -11,7 +11,7 @@ use super::*;
 use crate::front_end::framing::{Framed, Framer};
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
-use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_wire::quic::{self, Features, StreamHeader};
 use quinn_proto::{Dir, StreamId};
 use std::assert_matches;
@@ -78,21 +78,21 @@ fn message(kind: u8, group: usize, number: u32) -> Outbound {
 
 impl World<'_> {
     /// Sends a new message as the engine does: if the group's queue is full, its stream is restarted with a notice.
-    fn publish(&mut self, connection: &mut QuicConnection, at: usize, lane: Lane) {
+    fn publish(&mut self, connection: &mut QuicConnection, at: usize, class: TrafficClass) {
         let group = &mut self.groups[at];
         let stream = StreamNumber(at as u32);
-        connection.output.room(&mut connection.quic, stream);
+        connection.output.capacity(&mut connection.quic, stream);
 
         if connection.output.send(
             &mut connection.quic,
             stream,
-            lane,
+            class,
             message(DATA, at, group.sent + 1),
             &mut self.outbox,
             &mut Default::default(),
         ) {
             group.sent += 1;
-            if lane == Lane::Essential {
+            if class == TrafficClass::Essential {
                 group.essentials.push(group.sent);
             }
         } else if connection.output.restart(
@@ -232,11 +232,11 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
         match action {
             1..=3 => {
                 for _ in 0..script.below(100) {
-                    world.publish(&mut pair.connection, at, Lane::Live);
+                    world.publish(&mut pair.connection, at, TrafficClass::Live);
                 }
             }
-            4 => world.publish(&mut pair.connection, at, Lane::Essential),
-            5 => world.publish(&mut pair.connection, at, Lane::Replay),
+            4 => world.publish(&mut pair.connection, at, TrafficClass::Essential),
+            5 => world.publish(&mut pair.connection, at, TrafficClass::Replay),
             6 => world.groups[at].stalled ^= true,
             7 => pair
                 .client
@@ -293,7 +293,7 @@ mod tests {
         output.open(quic, StreamNumber(0), [0; 32], message(NOTICE, 0, 0));
         for number in 1..=messages {
             let (out, last) = (message(DATA, 0, number), &mut Default::default());
-            assert!(output.send(quic, StreamNumber(0), Lane::Live, out, outbox, last));
+            assert!(output.send(quic, StreamNumber(0), TrafficClass::Live, out, outbox, last));
             output.write(quic, outbox, &mut framed, &mut Default::default(), false);
         }
         output.may_wait()

@@ -1,4 +1,4 @@
-//! The model of one connection's media lane (invariant 4 of the architecture). It holds at most 64 frames, drops the
+//! The model of one connection's media queue (invariant 4 of the architecture). It holds at most 64 frames, drops the
 //! oldest first, sends none older than 200 ms, and waits only for a partly written message.
 
 use std::collections::VecDeque;
@@ -28,7 +28,7 @@ impl MediaQueue {
         if self.begun { 1 } else { 0 }
     }
 
-    /// Adds a frame. Returns how many older frames are dropped, because they have expired or the lane is full.
+    /// Adds a frame. Returns how many older frames are dropped, because they have expired or the queue is full.
     pub(super) fn push(&mut self, mono_ms: u64, message: &[u8]) -> usize {
         let mut gone = self.expire(mono_ms);
         if self.frames.len() == FRAMES_MAX {
@@ -55,7 +55,7 @@ impl MediaQueue {
     }
 
     /// Checks the message whose first byte is being written to the socket. If it is MEDIA, `media` holds it, and it
-    /// must be the oldest queued frame and not too old. Any other message is passed as `None`, and only while the lane
+    /// must be the oldest queued frame and not too old. Any other message is passed as `None`, and only while the queue
     /// is not empty. It has then overtaken the waiting media, which is an error.
     pub(super) fn start(&mut self, mono_ms: u64, media: Option<&[u8]>) -> Result<(), Broken> {
         let Some(message) = media else {

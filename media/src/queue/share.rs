@@ -8,8 +8,8 @@ use std::mem;
 /// Decides when one recipient's video is held back.
 #[derive(Debug, Default)]
 pub(super) struct Share {
-    /// The bytes that have left the lane since the last [`Self::settle`], and those of video among them.
-    lane_bytes: i64,
+    /// The bytes that have left the queue since the last [`Self::settle`], and those of video among them.
+    queue_bytes: i64,
     video_bytes: i64,
     /// The bytes of video less those of stored messages, since both began to wait.
     video_lead_bytes: i64,
@@ -27,19 +27,19 @@ impl Share {
         self.is_video_held = true;
     }
 
-    /// Counts bytes that have left the lane, of which `video_bytes` are video.
+    /// Counts bytes that have left the queue, of which `video_bytes` are video.
     #[inline]
     pub(super) fn count(&mut self, bytes: usize, video_bytes: usize) {
-        self.lane_bytes += bytes as i64;
+        self.queue_bytes += bytes as i64;
         self.video_bytes += video_bytes as i64;
     }
 
-    /// Decides whose turn it is after a write of `written_bytes`. What did not come from the lane was stored messages.
+    /// Decides whose turn it is after a write of `written_bytes`. What did not come from the queue was stored messages.
     #[inline]
     pub(super) fn settle(&mut self, written_bytes: usize, do_both_wait: bool) {
         let counted = mem::take(self);
         if do_both_wait {
-            let stored_bytes = written_bytes as i64 - counted.lane_bytes;
+            let stored_bytes = written_bytes as i64 - counted.queue_bytes;
             self.video_lead_bytes = counted.video_lead_bytes + counted.video_bytes - stored_bytes;
             self.is_video_held = self.video_lead_bytes > 0;
         }

@@ -7,7 +7,7 @@ mod videos;
 
 use crate::drops::{Drops, Reason};
 use crate::frame::VideoPiece;
-use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
+use crate::limits::{QUEUE_AGE_MS_MAX, QUEUE_FRAMES_MAX};
 use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_wire::ws;
@@ -15,11 +15,11 @@ use share::Share;
 use std::collections::VecDeque;
 use videos::Videos;
 
-/// The most bytes that wait for one recipient with [`LaneLimit::Lab`]. That is room for key frames of 250 KB from
+/// The most bytes that wait for one recipient with [`QueueLimit::Lab`]. That is room for key frames of 250 KB from
 /// sixteen senders at once, or for 160 Mbit/s up to the age at which frames are dropped.
-const LANE_BYTES_MAX: usize = 4 << 20;
+const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// A complete wire message that waits in a [`Lane`].
+/// A complete wire message that waits in a [`MediaQueue`].
 #[derive(Debug)]
 struct QueuedFrame {
     queued_at: MonoTime,
@@ -35,7 +35,7 @@ impl QueuedFrame {
 
 /// One recipient's MEDIA queue for a byte stream. It holds references to complete wire messages and never copies them.
 #[derive(Debug, Default)]
-pub struct Lane {
+pub struct MediaQueue {
     /// Everything that leaves ahead of `videos`: a partly written frame of any kind, pinned messages, and unmarked frames.
     frames: VecDeque<QueuedFrame>,
     /// How many bytes of the first frame are already written to the socket. A partly written frame is never shed, that
@@ -46,14 +46,14 @@ pub struct Lane {
     pinned: usize,
     /// The total [cost](QueuedFrame::cost) of `frames`.
     cost: usize,
-    limit: LaneLimit,
+    limit: QueueLimit,
     videos: Videos,
     share: Share,
 }
 
-impl Lane {
+impl MediaQueue {
     /// An empty queue with this limit.
-    pub fn new(limit: LaneLimit) -> Self {
+    pub fn new(limit: QueueLimit) -> Self {
         Self {
             limit,
             ..Self::default()
@@ -86,7 +86,7 @@ impl Lane {
     }
 
     /// Queues one frame. Returns the frames shed: the expired ones, those that made room for it, and those that
-    /// a key frame has made needless. With [`LaneLimit::Lab`], the frame must have its WebSocket header.
+    /// a key frame has made needless. With [`QueueLimit::Lab`], the frame must have its WebSocket header.
     pub fn push(&mut self, now: MonoTime, frame: Bytes) -> Drops {
         let piece = self.limit.video_in(ws::payload(&frame));
         let frame = QueuedFrame {
@@ -134,12 +134,12 @@ impl Lane {
 
     fn has_room_for(&self, frame: &QueuedFrame) -> bool {
         match self.limit {
-            LaneLimit::Frames => self.frames.len() < LANE_FRAMES_MAX + self.pinned,
-            LaneLimit::Lab => self.cost + self.videos.cost() + frame.cost() <= LANE_BYTES_MAX,
+            QueueLimit::Frames => self.frames.len() < QUEUE_FRAMES_MAX + self.pinned,
+            QueueLimit::Lab => self.cost + self.videos.cost() + frame.cost() <= QUEUE_BYTES_MAX,
         }
     }
 
-    /// Sheds the frames that are too old at this time. The limit is [`LANE_AGE_MS_MAX`], but seconds for video.
+    /// Sheds the frames that are too old at this time. The limit is [`QUEUE_AGE_MS_MAX`], but seconds for video.
     pub fn expire(&mut self, now: MonoTime) -> Drops {
         let frames = self.expire_unmarked(now) + self.videos.expire(now);
         Drops::of(Reason::TooOld, frames)
@@ -153,7 +153,7 @@ impl Lane {
 
     fn expire_unmarked(&mut self, now: MonoTime) -> usize {
         let first = self.kept();
-        let is_old = |frame: &&QueuedFrame| now.ms_since(frame.queued_at) > LANE_AGE_MS_MAX;
+        let is_old = |frame: &&QueuedFrame| now.ms_since(frame.queued_at) > QUEUE_AGE_MS_MAX;
         let old = self.frames.iter().skip(first).take_while(is_old).count();
         if old > 0 {
             for frame in self.frames.drain(first..first + old) {
@@ -262,7 +262,7 @@ impl Lane {
     }
 
     /// Chooses what bounds the queue.
-    pub fn set_limit(&mut self, limit: LaneLimit) {
+    pub fn set_limit(&mut self, limit: QueueLimit) {
         self.limit = limit;
     }
 
@@ -295,19 +295,19 @@ impl Lane {
     }
 }
 
-/// What bounds a [`Lane`], besides the age of its frames.
+/// What bounds a [`MediaQueue`], besides the age of its frames.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum LaneLimit {
-    /// [`LANE_FRAMES_MAX`] frames, which suits voice.
+pub enum QueueLimit {
+    /// [`QUEUE_FRAMES_MAX`] frames, which suits voice.
     #[default]
     Frames,
-    /// 4 MiB, since a video's key frame is a burst of hundreds of frames, and needs all of them. Only such a lane reads
+    /// 4 MiB, since a video's key frame is a burst of hundreds of frames, and needs all of them. Only such a queue reads
     /// the mark of video.
     Lab,
 }
 
-impl LaneLimit {
-    /// The piece of video that a well-formed `frame`, without its WebSocket header, is to a lane with this limit.
+impl QueueLimit {
+    /// The piece of video that a well-formed `frame`, without its WebSocket header, is to a queue with this limit.
     #[inline]
     pub fn video_in(self, frame: &[u8]) -> Option<VideoPiece> {
         match self {
@@ -325,138 +325,138 @@ mod tests {
         Bytes::from(vec![n; 10])
     }
 
-    fn waiting(lane: &Lane) -> Vec<u8> {
-        lane.pieces().map(|piece| piece[0]).collect()
+    fn waiting(queue: &MediaQueue) -> Vec<u8> {
+        queue.pieces().map(|piece| piece[0]).collect()
     }
 
     /// The 65th frame drops the first.
     #[test]
-    fn a_full_lane_drops_the_oldest() {
-        let mut lane = Lane::default();
+    fn a_full_queue_drops_the_oldest() {
+        let mut queue = MediaQueue::default();
         for n in 0..64 {
-            assert_eq!(lane.push(MonoTime::ZERO, frame(n)), Drops::NONE);
+            assert_eq!(queue.push(MonoTime::ZERO, frame(n)), Drops::NONE);
         }
         assert_eq!(
-            lane.push(MonoTime::ZERO, frame(64)),
+            queue.push(MonoTime::ZERO, frame(64)),
             Drops::of(Reason::QueueFull, 1)
         );
-        assert_eq!(waiting(&lane), (1..=64).collect::<Vec<_>>());
+        assert_eq!(waiting(&queue), (1..=64).collect::<Vec<_>>());
         // A partly written frame is kept.
-        assert_eq!(lane.advance(4), 0);
-        assert_eq!(lane.push(MonoTime::ZERO, frame(65)).total(), 1);
-        assert_eq!(lane.pieces().next().unwrap().len(), 6);
+        assert_eq!(queue.advance(4), 0);
+        assert_eq!(queue.push(MonoTime::ZERO, frame(65)).total(), 1);
+        assert_eq!(queue.pieces().next().unwrap().len(), 6);
         let rest: Vec<u8> = [1].into_iter().chain(3..=65).collect();
-        assert_eq!(waiting(&lane), rest);
+        assert_eq!(waiting(&queue), rest);
     }
 
-    fn for_video() -> Lane {
-        Lane::new(LaneLimit::Lab)
+    fn for_video() -> MediaQueue {
+        MediaQueue::new(QueueLimit::Lab)
     }
 
-    /// Queues pieces of a picture until one is shed, and returns how many the lane held before that.
-    fn fill(lane: &mut Lane, now: MonoTime) -> usize {
+    /// Queues pieces of a picture until one is shed, and returns how many the queue held before that.
+    fn fill(queue: &mut MediaQueue, now: MonoTime) -> usize {
         let piece = Bytes::from(vec![0; 1100]);
-        while lane.push(now, piece.clone()) == Drops::NONE {}
-        lane.len()
+        while queue.push(now, piece.clone()) == Drops::NONE {}
+        queue.len()
     }
 
     #[test]
-    fn a_lane_for_video_is_bounded_by_bytes_and_drops_the_oldest() {
-        let mut lane = for_video();
-        let pieces = fill(&mut lane, MonoTime::ZERO);
-        assert!((LANE_BYTES_MAX / 1200..LANE_BYTES_MAX / 1100).contains(&pieces));
+    fn a_queue_for_video_is_bounded_by_bytes_and_drops_the_oldest() {
+        let mut queue = for_video();
+        let pieces = fill(&mut queue, MonoTime::ZERO);
+        assert!((QUEUE_BYTES_MAX / 1200..QUEUE_BYTES_MAX / 1100).contains(&pieces));
 
         // A frame of three pieces' size displaces about three.
-        let shed = lane.push(MonoTime::ZERO, Bytes::from(vec![9; 3300])).total();
+        let shed = queue.push(MonoTime::ZERO, Bytes::from(vec![9; 3300])).total();
         assert!((2..=3).contains(&shed), "{shed}");
-        assert_eq!(waiting(&lane).last(), Some(&9));
+        assert_eq!(waiting(&queue).last(), Some(&9));
     }
 
     #[test]
-    fn empty_frames_do_not_make_a_lane_for_video_grow_without_end() {
-        let mut lane = for_video();
+    fn empty_frames_do_not_make_a_queue_for_video_grow_without_end() {
+        let mut queue = for_video();
         let shed: usize = (0..200_000)
-            .map(|_| lane.push(MonoTime::ZERO, Bytes::new()).total())
+            .map(|_| queue.push(MonoTime::ZERO, Bytes::new()).total())
             .sum();
         assert!(shed > 0);
     }
 
     #[test]
-    fn a_lane_for_video_regains_its_room_however_frames_leave() {
-        let ways: [fn(&mut Lane); 3] = [
-            |lane| _ = lane.advance(usize::MAX),
-            |lane| _ = lane.expire(MonoTime::from_ms(LANE_AGE_MS_MAX + 1)),
-            |lane| lane.clear(false),
+    fn a_queue_for_video_regains_its_room_however_frames_leave() {
+        let ways: [fn(&mut MediaQueue); 3] = [
+            |queue| _ = queue.advance(usize::MAX),
+            |queue| _ = queue.expire(MonoTime::from_ms(QUEUE_AGE_MS_MAX + 1)),
+            |queue| queue.clear(false),
         ];
         for empty in ways {
-            let mut lane = for_video();
-            lane.put_first(frame(1));
-            lane.advance(10);
-            let pieces = fill(&mut lane, MonoTime::ZERO);
+            let mut queue = for_video();
+            queue.put_first(frame(1));
+            queue.advance(10);
+            let pieces = fill(&mut queue, MonoTime::ZERO);
 
-            empty(&mut lane);
-            assert!(lane.is_empty());
-            assert_eq!(fill(&mut lane, MonoTime::from_ms(1000)), pieces);
+            empty(&mut queue);
+            assert!(queue.is_empty());
+            assert_eq!(fill(&mut queue, MonoTime::from_ms(1000)), pieces);
         }
     }
 
     /// The age limit is 200 ms.
     #[test]
     fn old_frames_are_never_sent() {
-        let mut lane = Lane::default();
-        lane.push(MonoTime::from_ms(100), frame(1));
-        lane.push(MonoTime::from_ms(101), frame(2));
-        lane.push(MonoTime::from_ms(102), frame(3));
-        assert_eq!(lane.expire(MonoTime::from_ms(300)), Drops::NONE);
-        assert_eq!(lane.expire(MonoTime::from_ms(301)), Drops::of(Reason::TooOld, 1));
-        lane.advance(1);
+        let mut queue = MediaQueue::default();
+        queue.push(MonoTime::from_ms(100), frame(1));
+        queue.push(MonoTime::from_ms(101), frame(2));
+        queue.push(MonoTime::from_ms(102), frame(3));
+        assert_eq!(queue.expire(MonoTime::from_ms(300)), Drops::NONE);
+        assert_eq!(queue.expire(MonoTime::from_ms(301)), Drops::of(Reason::TooOld, 1));
+        queue.advance(1);
         assert_eq!(
-            lane.push(MonoTime::from_ms(400), frame(4)),
+            queue.push(MonoTime::from_ms(400), frame(4)),
             Drops::of(Reason::TooOld, 1),
             "3 goes, 2 is begun"
         );
-        assert_eq!(waiting(&lane), [2, 4]);
-        assert_eq!(lane.advance(9 + 10 + 7), 7);
-        assert!(lane.is_empty() && !lane.is_begun());
+        assert_eq!(waiting(&queue), [2, 4]);
+        assert_eq!(queue.advance(9 + 10 + 7), 7);
+        assert!(queue.is_empty() && !queue.is_begun());
     }
 
     #[test]
     fn a_message_that_is_put_first_follows_a_begun_frame_and_is_never_shed() {
-        let mut lane = Lane::default();
-        lane.push(MonoTime::ZERO, frame(1));
-        lane.push(MonoTime::ZERO, frame(2));
-        lane.advance(4);
-        lane.put_first(frame(100));
-        lane.put_first(frame(101));
-        assert_eq!(waiting(&lane), [1, 100, 101, 2]);
+        let mut queue = MediaQueue::default();
+        queue.push(MonoTime::ZERO, frame(1));
+        queue.push(MonoTime::ZERO, frame(2));
+        queue.advance(4);
+        queue.put_first(frame(100));
+        queue.put_first(frame(101));
+        assert_eq!(waiting(&queue), [1, 100, 101, 2]);
 
         let shed: usize = (3..=66)
-            .map(|n| lane.push(MonoTime::ZERO, frame(n)).total())
+            .map(|n| queue.push(MonoTime::ZERO, frame(n)).total())
             .sum();
-        assert_eq!((shed, lane.expire(MonoTime::from_ms(1000)).total()), (1, 64));
-        assert_eq!(lane.first_bytes(), 26);
-        lane.advance(26);
-        lane.push(MonoTime::from_ms(1000), frame(3));
+        assert_eq!((shed, queue.expire(MonoTime::from_ms(1000)).total()), (1, 64));
+        assert_eq!(queue.first_bytes(), 26);
+        queue.advance(26);
+        queue.push(MonoTime::from_ms(1000), frame(3));
         assert_eq!(
-            (lane.first_bytes(), lane.expire(MonoTime::from_ms(2000)).total()),
+            (queue.first_bytes(), queue.expire(MonoTime::from_ms(2000)).total()),
             (0, 1)
         );
     }
 
     #[test]
-    fn a_cleared_lane_keeps_at_most_the_rest_of_a_frame() {
+    fn a_cleared_queue_keeps_at_most_the_rest_of_a_frame() {
         for keep in [true, false] {
-            let mut lane = Lane::default();
-            lane.push(MonoTime::ZERO, frame(1));
-            lane.push(MonoTime::ZERO, frame(2));
-            lane.clear(keep);
-            assert!(lane.is_empty());
-            lane.push(MonoTime::ZERO, frame(1));
-            lane.push(MonoTime::ZERO, frame(2));
-            lane.advance(3);
-            lane.clear(keep);
-            assert_eq!(lane.len(), usize::from(keep));
-            assert_eq!(lane.is_begun(), keep);
+            let mut queue = MediaQueue::default();
+            queue.push(MonoTime::ZERO, frame(1));
+            queue.push(MonoTime::ZERO, frame(2));
+            queue.clear(keep);
+            assert!(queue.is_empty());
+            queue.push(MonoTime::ZERO, frame(1));
+            queue.push(MonoTime::ZERO, frame(2));
+            queue.advance(3);
+            queue.clear(keep);
+            assert_eq!(queue.len(), usize::from(keep));
+            assert_eq!(queue.is_begun(), keep);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Injected fault: queues MEDIA in the durable lane, behind other messages.
+//! Injected fault: queues MEDIA in the durable queue, behind other messages.
 
 use super::{MediaRoute, Saboteur};
 use crate::harness::Line;
@@ -6,9 +6,9 @@ use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, cost};
 
 #[derive(Default)]
-pub(super) struct MediaInDurableLane;
+pub(super) struct MediaInDurableQueue;
 
-impl Saboteur for MediaInDurableLane {
+impl Saboteur for MediaInDurableQueue {
     fn routes_media(&mut self, line: Line, message: &Bytes) -> Vec<(Line, MediaRoute)> {
         let run = Outbound {
             bytes: message.clone(),

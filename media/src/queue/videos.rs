@@ -192,7 +192,7 @@ impl Videos {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LANE_BYTES_MAX, Lane, LaneLimit};
+    use super::super::{MediaQueue, QUEUE_BYTES_MAX, QueueLimit};
     use super::*;
     use crate::drops::{Drops, Reason};
     use bytes::Bytes;
@@ -236,26 +236,26 @@ mod tests {
         }
     }
 
-    fn waiting(lane: &Lane) -> Vec<u64> {
-        lane.messages().map(number_of).collect()
+    fn waiting(queue: &MediaQueue) -> Vec<u64> {
+        queue.messages().map(number_of).collect()
     }
 
     fn skipped(frames: usize) -> Drops {
         Drops::of(Reason::SkippedGroup, frames)
     }
 
-    /// A lane of the lab in which these frames have waited since the time 0.
-    fn lab(frames: impl IntoIterator<Item = Bytes>) -> Lane {
-        let mut lane = Lane::new(LaneLimit::Lab);
+    /// A queue of the lab in which these frames have waited since the time 0.
+    fn lab(frames: impl IntoIterator<Item = Bytes>) -> MediaQueue {
+        let mut queue = MediaQueue::new(QueueLimit::Lab);
         for frame in frames {
-            assert_eq!(lane.push(MonoTime::ZERO, frame), Drops::NONE);
+            assert_eq!(queue.push(MonoTime::ZERO, frame), Drops::NONE);
         }
-        lane
+        queue
     }
 
     #[test]
     fn voice_goes_first_and_videos_take_turns() {
-        let mut lane = lab([
+        let mut queue = lab([
             key(1, 10),
             piece(1, 11),
             piece(1, 12),
@@ -263,112 +263,112 @@ mod tests {
             voice(1),
             piece(2, 21),
         ]);
-        assert_eq!(waiting(&lane), [1, 10, 20, 11, 21, 12]);
+        assert_eq!(waiting(&queue), [1, 10, 20, 11, 21, 12]);
 
         // Writing takes the frames in that same order.
-        let written: usize = lane.pieces().take(2).map(<[u8]>::len).sum();
-        lane.advance(written);
-        assert_eq!(waiting(&lane), [20, 11, 21, 12]);
+        let written: usize = queue.pieces().take(2).map(<[u8]>::len).sum();
+        queue.advance(written);
+        assert_eq!(waiting(&queue), [20, 11, 21, 12]);
     }
 
     #[test]
     fn outside_the_lab_the_mark_means_nothing() {
-        let mut lane = Lane::default();
+        let mut queue = MediaQueue::default();
         for frame in [key(1, 10), voice(1)] {
-            lane.push(MonoTime::ZERO, frame);
+            queue.push(MonoTime::ZERO, frame);
         }
-        assert_eq!(waiting(&lane), [10, 1]);
-        assert_eq!(lane.expire(MonoTime::from_ms(201)), Drops::of(Reason::TooOld, 2));
+        assert_eq!(waiting(&queue), [10, 1]);
+        assert_eq!(queue.expire(MonoTime::from_ms(201)), Drops::of(Reason::TooOld, 2));
     }
 
     #[test]
     fn only_a_video_that_is_behind_skips_and_only_to_a_key_frame() {
-        let mut lane = lab([key(1, 10), key(2, 20)]);
+        let mut queue = lab([key(1, 10), key(2, 20)]);
         assert_eq!(
-            lane.push(MonoTime::from_ms(BEHIND_MS - 1), key(1, 11)),
+            queue.push(MonoTime::from_ms(BEHIND_MS - 1), key(1, 11)),
             Drops::NONE
         );
-        assert_eq!(lane.push(MonoTime::from_ms(5000), piece(1, 12)), Drops::NONE);
-        assert_eq!(lane.expire(MonoTime::from_ms(5000)), Drops::NONE);
+        assert_eq!(queue.push(MonoTime::from_ms(5000), piece(1, 12)), Drops::NONE);
+        assert_eq!(queue.expire(MonoTime::from_ms(5000)), Drops::NONE);
 
-        assert_eq!(lane.push(MonoTime::from_ms(5000), key(1, 13)), skipped(3));
-        assert_eq!(waiting(&lane), [20, 13]);
+        assert_eq!(queue.push(MonoTime::from_ms(5000), key(1, 13)), skipped(3));
+        assert_eq!(waiting(&queue), [20, 13]);
     }
 
     #[test]
     fn a_partly_written_frame_is_finished_before_voice_and_a_skip() {
-        let mut lane = lab([key(1, 10), piece(1, 11)]);
-        lane.advance(5);
-        lane.push(MonoTime::from_ms(1000), voice(1));
-        assert_eq!(lane.push(MonoTime::from_ms(1000), key(1, 12)), skipped(1));
+        let mut queue = lab([key(1, 10), piece(1, 11)]);
+        queue.advance(5);
+        queue.push(MonoTime::from_ms(1000), voice(1));
+        assert_eq!(queue.push(MonoTime::from_ms(1000), key(1, 12)), skipped(1));
 
-        assert_eq!(waiting(&lane), [10, 1, 12]);
-        assert_eq!(lane.pieces().next(), Some(&key(1, 10)[5..]));
+        assert_eq!(waiting(&queue), [10, 1, 12]);
+        assert_eq!(queue.pieces().next(), Some(&key(1, 10)[5..]));
 
-        assert_eq!(lane.drop_video(), Drops::of(Reason::Undeliverable, 1));
-        assert_eq!(waiting(&lane), [10, 1]);
+        assert_eq!(queue.drop_video(), Drops::of(Reason::Undeliverable, 1));
+        assert_eq!(waiting(&queue), [10, 1]);
     }
 
     #[test]
     fn video_gives_way_without_a_loss() {
-        let mut lane = lab([key(1, 10), voice(1)]);
-        assert_eq!(lane.give_way(), Drops::of(Reason::GaveWay, 1));
-        assert!(lane.is_empty());
-        assert_eq!(lane.advance(7), 7);
+        let mut queue = lab([key(1, 10), voice(1)]);
+        assert_eq!(queue.give_way(), Drops::of(Reason::GaveWay, 1));
+        assert!(queue.is_empty());
+        assert_eq!(queue.advance(7), 7);
 
-        lane.share_path(7, false);
-        assert_eq!(waiting(&lane), [10]);
+        queue.share_path(7, false);
+        assert_eq!(waiting(&queue), [10]);
     }
 
     #[test]
     fn a_video_without_key_frames_is_given_up_and_later_goes_on() {
-        let mut lane = lab([key(1, 10)]);
+        let mut queue = lab([key(1, 10)]);
         let given_up_at = MonoTime::from_ms(KEY_FRAME_WAIT_MS + 1);
-        assert_eq!(lane.expire(given_up_at), Drops::of(Reason::TooOld, 1));
-        assert_eq!(lane.push(given_up_at, piece(1, 11)), skipped(1));
+        assert_eq!(queue.expire(given_up_at), Drops::of(Reason::TooOld, 1));
+        assert_eq!(queue.push(given_up_at, piece(1, 11)), skipped(1));
 
         assert_eq!(
-            lane.push(given_up_at + KEY_FRAME_WAIT_MS, piece(1, 12)),
+            queue.push(given_up_at + KEY_FRAME_WAIT_MS, piece(1, 12)),
             Drops::NONE
         );
-        assert_eq!(waiting(&lane), [12]);
+        assert_eq!(waiting(&queue), [12]);
     }
 
     #[test]
-    fn a_full_lane_gives_up_its_longest_video_until_the_next_key_frame() {
-        let mut lane = lab([voice(1), key(2, 20), key(1, 10)]);
-        while lane.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
-        assert_eq!(lane.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
-        assert_eq!(waiting(&lane), [1, 20]);
+    fn a_full_queue_gives_up_its_longest_video_until_the_next_key_frame() {
+        let mut queue = lab([voice(1), key(2, 20), key(1, 10)]);
+        while queue.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
+        assert_eq!(queue.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
+        assert_eq!(waiting(&queue), [1, 20]);
 
-        lane.push(MonoTime::ZERO, key(1, 13));
-        lane.push(MonoTime::ZERO, piece(1, 14));
-        assert_eq!(waiting(&lane), [1, 20, 13, 14]);
+        queue.push(MonoTime::ZERO, key(1, 13));
+        queue.push(MonoTime::ZERO, piece(1, 14));
+        assert_eq!(waiting(&queue), [1, 20, 13, 14]);
     }
 
     #[test]
     fn a_piece_that_is_skipped_evicts_no_other_video() {
-        let mut lane = lab([key(1, 10)]);
-        while lane.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
+        let mut queue = lab([key(1, 10)]);
+        while queue.push(MonoTime::ZERO, piece(1, 11)) == Drops::NONE {}
 
-        let fitting = LANE_BYTES_MAX / (size_of::<QueuedFrame>() + key(2, 20).len());
+        let fitting = QUEUE_BYTES_MAX / (size_of::<QueuedFrame>() + key(2, 20).len());
         for _ in 0..fitting {
-            assert_eq!(lane.push(MonoTime::ZERO, key(2, 20)), Drops::NONE);
+            assert_eq!(queue.push(MonoTime::ZERO, key(2, 20)), Drops::NONE);
         }
-        assert_eq!(lane.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
-        assert_eq!(lane.len(), fitting);
+        assert_eq!(queue.push(MonoTime::ZERO, piece(1, 12)), skipped(1));
+        assert_eq!(queue.len(), fitting);
     }
 
     #[test]
     fn thousands_of_streams_stay_within_the_bounds() {
-        let mut lane = lab([]);
+        let mut queue = lab([]);
         for stream in 0..20_000 {
-            lane.push(MonoTime::ZERO, key(stream, 0));
-            assert!(lane.videos.queues.len() <= VIDEOS_MAX && lane.videos.broken.len() <= VIDEOS_MAX);
-            assert!(lane.cost + lane.videos.cost <= LANE_BYTES_MAX);
+            queue.push(MonoTime::ZERO, key(stream, 0));
+            assert!(queue.videos.queues.len() <= VIDEOS_MAX && queue.videos.broken.len() <= VIDEOS_MAX);
+            assert!(queue.cost + queue.videos.cost <= QUEUE_BYTES_MAX);
         }
 
-        lane.advance(usize::MAX);
-        assert_eq!(lane.cost + lane.videos.cost, 0);
+        queue.advance(usize::MAX);
+        assert_eq!(queue.cost + queue.videos.cost, 0);
     }
 }
