@@ -106,7 +106,7 @@ struct Ping {
 /// milliseconds.
 ///
 /// Before each write, the sender calls [`Self::advance`], sends a ping if [`Self::wants_ping`], and then writes what
-/// [`Self::allowance`] lets it.
+/// [`Self::budget`] lets it.
 #[derive(Debug, Default)]
 pub struct Unconfirmed {
     state: State,
@@ -209,10 +209,10 @@ impl Unconfirmed {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
     }
 
-    /// How many bytes the sender may write next. At 0 it must wait. Any other allowance may be exceeded to write a
+    /// How many bytes the sender may write next. At 0 it must wait. Any other budget may be exceeded to write a
     /// whole frame.
     #[inline]
-    pub fn allowance(&self) -> usize {
+    pub fn budget(&self) -> usize {
         match self.state {
             State::Free if !self.is_pausing() => usize::MAX,
             // A window's worth of bytes is written in parts with pings between them, so that room in the window is
@@ -224,10 +224,10 @@ impl Unconfirmed {
         }
     }
 
-    /// Whether the sender must hold back its data for now, because the [allowance](Self::allowance) is 0.
+    /// Whether the sender must hold back its data for now, because the [budget](Self::budget) is 0.
     #[inline]
     pub fn is_holding(&self) -> bool {
-        self.allowance() == 0
+        self.budget() == 0
     }
 
     /// Whether the sender [holds back](Self::is_holding) its data only for a check. It must then keep its frames, and
@@ -313,7 +313,7 @@ impl Unconfirmed {
         }
     }
 
-    /// Whether a ping should be sent now, before any other data. A ping is sent even if `allowance` is 0.
+    /// Whether a ping should be sent now, before any other data. A ping is sent even if `budget` is 0.
     #[inline]
     pub fn wants_ping(&self, now: MonoTime) -> bool {
         if now >= self.call_until || self.pings.len() >= PINGS_MAX {

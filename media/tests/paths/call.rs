@@ -78,7 +78,7 @@ impl Outcome {
 }
 
 fn letter(unconfirmed: &Unconfirmed, has_ping: bool) -> char {
-    let letter = match unconfirmed.allowance() {
+    let letter = match unconfirmed.budget() {
         0 if unconfirmed.is_pausing() => 'h',
         0 => 'x',
         _ => 's',
@@ -149,7 +149,7 @@ impl Call {
                 waiting_ms.len() - usize::from(unconfirmed.is_holding())
             } else {
                 unconfirmed
-                    .allowance()
+                    .budget()
                     .div_ceil(FRAME_BYTES as usize)
                     .min(waiting_ms.len())
             };

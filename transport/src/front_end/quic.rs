@@ -12,7 +12,7 @@
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `connections` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `connection`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
-//! | `gate` | holds back the output of a connection in a call until it can leave |
+//! | `scheduler` | holds back the output of a connection in a call until it can leave |
 //! | `repeats` | sends a call's packets twice on a path that loses them at random |
 //! | `video_floor` | the minimum congestion window for video, and its guard |
 //! | `quinn_internals` | all that relies on what the library does not promise; read it before updating quinn |
@@ -28,7 +28,6 @@ mod connection;
 mod connections;
 mod ecn;
 mod endpoints;
-mod gate;
 mod ids;
 mod listener;
 mod listing;
@@ -42,6 +41,7 @@ mod qlog;
 pub(crate) mod quinn_internals;
 mod repeats;
 mod reset_key;
+mod scheduler;
 mod serve;
 #[cfg(any(test, feature = "simulation"))]
 #[doc(hidden)]

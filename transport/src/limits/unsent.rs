@@ -1,12 +1,12 @@
 //! How much a connection that carries MEDIA hands to the kernel or the QUIC library at a time. It has no I/O and no clock.
 //!
-//! Bytes that have been handed over can neither be dropped nor overtaken. So such a connection hands over one *portion*
-//! of its output, and the next only when that has reached the network. The rate at which portions leave is then the
-//! rate of the network path, and a portion is sized to what the path carries in [`PORTION_MS`]. The time that a frame
+//! Bytes that have been handed over can neither be dropped nor overtaken. So such a connection hands over one *quantum*
+//! of its output, and the next only when that has reached the network. The rate at which quanta leave is then the
+//! rate of the network path, and a quantum is sized to what the path carries in [`QUANTUM_MS`]. The time that a frame
 //! is expected to wait after the hand-over counts towards the age at which it is dropped.
 //!
-//! A queue beyond the next hop, such as a proxy's buffer, accepts every portion at once and so hides a slow path.
-//! [`Unconfirmed`] detects such queues by pinging the peer, and holds portions back as well.
+//! A queue beyond the next hop, such as a proxy's buffer, accepts every quantum at once and so hides a slow path.
+//! [`Unconfirmed`] detects such queues by pinging the peer, and holds quanta back as well.
 
 use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Capacity, Outbox};
@@ -14,15 +14,15 @@ use drover_media::limits::QUEUE_AGE_MS_MAX;
 use drover_media::{Drops, MediaQueue, Reason, Unconfirmed};
 use std::mem;
 
-/// The time that one portion (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
-const PORTION_MS: u64 = 25;
+/// The time that one quantum (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
+const QUANTUM_MS: u64 = 25;
 /// The fewest bytes that are handed to the kernel or to QUIC at a time. With less, packet headers would take more than
 /// a tenth of a slow path's bandwidth.
-const PORTION_BYTES_MIN: u64 = 600;
+const QUANTUM_BYTES_MIN: u64 = 600;
 /// How many bytes are handed to the kernel or to QUIC at a time while the network path keeps up. This is enough for
 /// the frames that any ordinary call produces in one turn. A high measured rate can raise the amount further.
-const PORTION_BYTES_USUAL: u64 = 16 << 10;
-const PORTION_BYTES_MAX: u64 = 256 << 10;
+const QUANTUM_BYTES_USUAL: u64 = 16 << 10;
+const QUANTUM_BYTES_MAX: u64 = 256 << 10;
 /// The payload bytes that fit in one TCP segment on most paths, allowing for the overhead of TLS.
 const SEGMENT_BYTES: u64 = 1360;
 /// A buffer of queued messages up to this size is never split between two writes. Any MEDIA frame fits, so that the
@@ -59,7 +59,7 @@ pub(crate) struct UnsentLimit {
     pub(crate) unconfirmed: Unconfirmed,
     /// What has held the output back since the last attempt to send it, if anything has.
     pub(crate) waits_for: Option<Reason>,
-    portion_bytes: u64,
+    quantum_bytes: u64,
     /// How long bytes that are handed over now will probably wait before they reach the network.
     wait_ms: u64,
     bytes_per_s: u64,
@@ -82,7 +82,7 @@ impl UnsentLimit {
         Self {
             unconfirmed: Unconfirmed::default(),
             waits_for: None,
-            portion_bytes: PORTION_BYTES_USUAL,
+            quantum_bytes: QUANTUM_BYTES_USUAL,
             wait_ms: 0,
             bytes_per_s: 0,
             rtt_ms: None,
@@ -96,8 +96,8 @@ impl UnsentLimit {
         }
     }
 
-    pub(crate) fn portion_bytes(&self) -> usize {
-        self.portion_bytes as usize
+    pub(crate) fn quantum_bytes(&self) -> usize {
+        self.quantum_bytes as usize
     }
 
     /// The rate at which bytes have recently reached the network.
@@ -108,7 +108,7 @@ impl UnsentLimit {
     /// Reduces the bytes handed to the kernel or to QUIC at a time to the minimum. This is for a network path that is
     /// known to be slow before any write has had to wait.
     pub(crate) fn shrink(&mut self) {
-        self.portion_bytes = PORTION_BYTES_MIN;
+        self.quantum_bytes = QUANTUM_BYTES_MIN;
     }
 
     /// Records that `bytes` have left for the network. `is_blocked` says that further output is waiting for the path.
@@ -127,9 +127,9 @@ impl UnsentLimit {
         self.sample_bytes += bytes as u64;
 
         // The bytes of the unfinished sample are a lower bound on the rate. If that rate allows more bytes per write
-        // than `portion_bytes`, raise it at once.
-        let proven_bytes = (self.sample_bytes * PORTION_MS / SAMPLE_MS).min(PORTION_BYTES_MAX);
-        self.portion_bytes = self.portion_bytes.max(proven_bytes);
+        // than `quantum_bytes`, raise it at once.
+        let proven_bytes = (self.sample_bytes * QUANTUM_MS / SAMPLE_MS).min(QUANTUM_BYTES_MAX);
+        self.quantum_bytes = self.quantum_bytes.max(proven_bytes);
     }
 
     /// Ends a measuring interval. From the bytes that were sent in it, computes the path's rate, how many bytes to hand
@@ -143,15 +143,15 @@ impl UnsentLimit {
         let least_bytes = if is_narrow {
             // TCP's congestion window counts segments, so short ones carry fewer bytes per round trip. With a long
             // round trip, the next sample would then measure an even lower rate.
-            bytes_in(self.rtt_ms.unwrap_or(0)).clamp(PORTION_BYTES_MIN, SEGMENT_BYTES)
+            bytes_in(self.rtt_ms.unwrap_or(0)).clamp(QUANTUM_BYTES_MIN, SEGMENT_BYTES)
         } else {
-            (2 * self.portion_bytes).min(PORTION_BYTES_USUAL)
+            (2 * self.quantum_bytes).min(QUANTUM_BYTES_USUAL)
         };
-        self.portion_bytes = bytes_in(PORTION_MS).clamp(least_bytes, PORTION_BYTES_MAX);
+        self.quantum_bytes = bytes_in(QUANTUM_MS).clamp(least_bytes, QUANTUM_BYTES_MAX);
 
-        // A new frame may wait behind two earlier writes of `portion_bytes`: one in the kernel, and one that TLS has
+        // A new frame may wait behind two earlier writes of `quantum_bytes`: one in the kernel, and one that TLS has
         // encrypted but the socket has not taken yet.
-        let wait_ms = (2 * 1000 * self.portion_bytes / self.bytes_per_s.max(1)).min(QUEUE_AGE_MS_MAX / 2);
+        let wait_ms = (2 * 1000 * self.quantum_bytes / self.bytes_per_s.max(1)).min(QUEUE_AGE_MS_MAX / 2);
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
     }
 
@@ -249,7 +249,7 @@ impl UnsentLimit {
 
 /// The leading bytes of `pieces`, up to `bytes_max` in all. A piece of at most [`WHOLE_BYTES_MAX`] is never split: if it
 /// comes first, it is taken whole even beyond `bytes_max`, unless `bytes_max` is 0.
-pub(crate) fn portion<'a>(
+pub(crate) fn quantum<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
 ) -> impl Iterator<Item = &'a [u8]> {
@@ -312,7 +312,7 @@ mod tests {
                 }
                 if socket.is_empty() && !outbox.is_empty() {
                     limit.before_write(&mut outbox, now);
-                    socket.extend(portion(outbox.pieces(), limit.portion_bytes()).flatten().copied());
+                    socket.extend(quantum(outbox.pieces(), limit.quantum_bytes()).flatten().copied());
                     outbox.advance(socket.len());
                     limit.sent(socket.len(), false, now);
                     limit.after_write(&outbox, now);
@@ -379,26 +379,26 @@ mod tests {
     }
 
     #[test]
-    fn the_portion_follows_the_path_down_and_up() {
+    fn the_quantum_follows_the_path_down_and_up() {
         let mut limit = UnsentLimit::new(MonoTime::ZERO);
         let mut run = |times_ms: std::ops::Range<u64>, bytes, is_blocked| {
             times_ms
                 .map(MonoTime::from_ms)
                 .for_each(|now| limit.sent(bytes, is_blocked, now));
-            (limit.portion_bytes, limit.wait_ms)
+            (limit.quantum_bytes, limit.wait_ms)
         };
-        assert_eq!(run(0..1000, 10, false), (PORTION_BYTES_USUAL, 0));
+        assert_eq!(run(0..1000, 10, false), (QUANTUM_BYTES_USUAL, 0));
         assert_eq!(run(1000..2000, 200, true), (5000, 50));
-        assert_eq!(run(2000..5000, 0, true), (PORTION_BYTES_MIN, 100));
-        assert_eq!(run(5000..7000, 10, false), (PORTION_BYTES_USUAL, 0));
-        assert_eq!(run(7000..7100, 100_000, true).0, PORTION_BYTES_MAX);
+        assert_eq!(run(2000..5000, 0, true), (QUANTUM_BYTES_MIN, 100));
+        assert_eq!(run(5000..7000, 10, false), (QUANTUM_BYTES_USUAL, 0));
+        assert_eq!(run(7000..7100, 100_000, true).0, QUANTUM_BYTES_MAX);
     }
 
     #[test]
-    fn a_portion_splits_only_long_pieces_and_skips_none() {
+    fn a_quantum_splits_only_long_pieces_and_skips_none() {
         let lens = |pieces: &[usize], bytes_max| {
             let pieces = pieces.iter().map(|len| &[0_u8; 5000][..*len]);
-            let mut taken = portion(pieces, bytes_max).map(<[u8]>::len);
+            let mut taken = quantum(pieces, bytes_max).map(<[u8]>::len);
             let lens = Vec::from_iter(&mut taken);
             assert_eq!(taken.next(), None);
             lens

@@ -224,7 +224,7 @@ impl<S> Conn<S> {
     }
 
     /// The most bytes that one write takes from the outbox.
-    pub(crate) fn portion_bytes(&self) -> usize {
+    pub(crate) fn quantum_bytes(&self) -> usize {
         let Some(limit) = &self.unsent_limit else {
             return usize::MAX;
         };
@@ -232,19 +232,19 @@ impl<S> Conn<S> {
         // Do not wait for the peer to confirm earlier output while the connection is paused. Its pongs are not read
         // then, and the engine may be waiting for the output to leave.
         if self.paused {
-            return limit.portion_bytes();
+            return limit.quantum_bytes();
         }
 
-        match limit.unconfirmed.allowance() {
-            0 => limit.portion_bytes().min(self.outbox.first_bytes()),
-            allowance => limit.portion_bytes().min(allowance),
+        match limit.unconfirmed.budget() {
+            0 => limit.quantum_bytes().min(self.outbox.first_bytes()),
+            budget => limit.quantum_bytes().min(budget),
         }
     }
 
     /// Whether the connection's output is held back until the peer's pong confirms that earlier output has arrived.
     /// This happens only to connections that carry MEDIA.
     pub(crate) fn awaits_confirmation(&self) -> bool {
-        self.portion_bytes() == 0
+        self.quantum_bytes() == 0
     }
 
     /// Removes bytes from the front of the outbox once the socket has taken them, or TLS has made records of them.

@@ -211,7 +211,7 @@ impl<D: Driver> Turn<D> {
         self.apply_flow(id, Flow::Pause);
     }
 
-    /// Handles a connection's pending input, up to its allowance for this turn. A connection that is expensive to serve
+    /// Handles a connection's pending input, up to its budget for this turn. A connection that is expensive to serve
     /// is put in the fair queue of its class instead.
     pub(crate) fn serve(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -262,7 +262,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Gives a connection its allowance of work for this turn: handles its buffered input, or lets its socket be read
+    /// Gives a connection its budget of work for this turn: handles its buffered input, or lets its socket be read
     /// again.
     pub(crate) fn share(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -276,7 +276,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Runs `work`, and counts the frames that it handles and the time that it takes against the connection's allowance
+    /// Runs `work`, and counts the frames that it handles and the time that it takes against the connection's budget
     /// for this turn.
     fn charged(&mut self, id: ConnId, work: impl FnOnce(&mut Self)) {
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -416,7 +416,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Handles an item that arrived as a datagram. It counts against the same per-turn allowance as the input on the
+    /// Handles an item that arrived as a datagram. It counts against the same per-turn budget as the input on the
     /// connection's stream.
     pub(crate) fn out_of_band(&mut self, id: ConnId, item: Item) {
         if let Item::Message(message) = &item {
@@ -491,7 +491,7 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its allowance
+    /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its budget
     /// for this turn.
     fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Origin) {
         let phase = self.io.conns.get(id).map(|conn| &conn.phase);

@@ -152,7 +152,7 @@ impl<D: Driver> Turn<D> {
             self.close_for_retry(id, Cause::NodeNotServing);
         }
 
-        // `used` still counts the input of the connection that was served last. This one starts with a full allowance.
+        // `used` still counts the input of the connection that was served last. This one starts with a full budget.
         self.used = InputUsage::default();
         self.resume(id);
     }

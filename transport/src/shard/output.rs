@@ -49,7 +49,7 @@ impl LargeOutputs {
 
 impl<S> Conn<S> {
     /// Whether the connection has a large output that could be written now, and so has to take turns with others. Two
-    /// kinds of connection are exempt. One that carries MEDIA must not wait, and writes in small portions anyway. For a
+    /// kinds of connection are exempt. One that carries MEDIA must not wait, and writes in small quanta anyway. For a
     /// channel, its multiplexer already limits what is sent in a turn.
     #[inline]
     fn has_large_output(&self) -> bool {

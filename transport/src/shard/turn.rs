@@ -89,7 +89,7 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) stop: Arc<Stop>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) schedule: Schedule,
-    /// The frames and bytes that the connection being served has used of its allowance of input in this turn.
+    /// The frames and bytes that the connection being served has used of its budget of input in this turn.
     pub(crate) used: InputUsage,
     /// When that connection's share ends, if it is a slow one. Its full share could take many milliseconds.
     pub(crate) share_deadline: Option<Instant>,

@@ -5,11 +5,11 @@
 //! never MEDIA. TLS encrypts from the outbox into a buffer that the batch shares. With TLS or another framing, messages
 //! leave the outbox as they are converted, and the connection keeps what the socket did not take. A short write marks it
 //! *blocked* until it is writable again. A connection that carries MEDIA writes one
-//! [portion](crate::limits::unsent) per round.
+//! [quantum](crate::limits::unsent) per round.
 
 use crate::driver::{Driver, Write};
 use crate::front_end::tls::{RECORD_BYTES, RECORD_OVERHEAD};
-use crate::limits::unsent::portion;
+use crate::limits::unsent::quantum;
 use crate::shard::connection::Conn;
 use crate::shard::slab::Slab;
 use crate::shard::sockets::Socket;
@@ -133,7 +133,7 @@ pub(crate) fn write<D: Driver>(
 
         let from = slices.len();
         if conn.tls.is_none() && conn.framer.is_verbatim() {
-            let pieces = portion(conn.outbox.pieces(), conn.portion_bytes().min(flush.bytes_left));
+            let pieces = quantum(conn.outbox.pieces(), conn.quantum_bytes().min(flush.bytes_left));
             slices.extend(pieces.take(SLICES_MAX).map(IoSlice::new));
             // A write has only a few MEDIA frames, so joining them would save nothing.
             if !conn.outbox.has_media() {
@@ -199,7 +199,7 @@ fn convert<S>(
     ciphertext: &mut Vec<u8>,
     offset: &mut usize,
 ) -> Result<usize, Lost> {
-    let bytes_max = conn.portion_bytes();
+    let bytes_max = conn.quantum_bytes();
     // A connection that needs reframing never uses TLS. `SEAL_BYTES_MAX` bounds what it buffers after a short write.
     if let Some(bytes) = conn
         .framer
@@ -215,7 +215,7 @@ fn convert<S>(
             ciphertext.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
             let wire = &mut ciphertext[*offset..][..SEAL_BYTES_MAX];
             let done = tls
-                .seal(portion(conn.outbox.pieces(), bytes_max), wire)
+                .seal(quantum(conn.outbox.pieces(), bytes_max), wire)
                 .map_err(|_| Lost)?;
             conn.advance_outbox(done.plain);
             *offset += done.wire;

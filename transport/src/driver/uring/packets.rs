@@ -20,7 +20,7 @@ pub(super) struct UdpSocket {
     /// Set while the multishot receive has to be started, usually because it has run out of buffers. Packets may be
     /// waiting in the kernel.
     is_stopped: bool,
-    /// How much of this turn's allowance of [`PACKETS_MAX`] the socket has used. A restart of the receive counts as one
+    /// How much of this turn's budget of [`PACKETS_MAX`] the socket has used. A restart of the receive counts as one
     /// packet, so that restarts that deliver nothing cannot prolong the turn for ever.
     used: usize,
 }

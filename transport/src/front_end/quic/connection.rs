@@ -6,7 +6,6 @@
 use super::causes;
 use super::connections::ConnectionKey;
 use super::ecn::EcnFallback;
-use super::gate::Gate;
 use super::listener::QuicListener;
 use super::output::Output;
 use super::qlog::Trace;
@@ -15,6 +14,7 @@ use super::quinn_internals::pacing::Pacer;
 use super::quinn_internals::probes::Probes;
 use super::quinn_internals::{controller, hooks};
 use super::repeats::Repeats;
+use super::scheduler::SendScheduler;
 use super::stats::Sampled;
 use super::webtransport::{self, Progress, WebTransport};
 use crate::clock;
@@ -241,8 +241,8 @@ impl QuicConnection {
     /// Begins to load the connection's state into the CPU cache.
     pub(super) fn prefetch(&self) {
         prefetch(self);
-        if let Some(gate) = self.output.gate.as_deref() {
-            prefetch(gate);
+        if let Some(scheduler) = self.output.scheduler.as_deref() {
+            prefetch(scheduler);
         }
     }
 
@@ -252,9 +252,9 @@ impl QuicConnection {
         let round_trip = self.quic.rtt();
         let is_window_wanted = self
             .output
-            .gate
+            .scheduler
             .as_deref()
-            .is_some_and(Gate::does_video_wait_for_model);
+            .is_some_and(SendScheduler::does_video_wait_for_model);
         let handle = || match &self.trace {
             Some(trace) => trace.handle_event(&mut self.quic, event),
             None => self.quic.handle_event(event),
@@ -264,16 +264,16 @@ impl QuicConnection {
         if let Some(probes) = &mut self.probes {
             probes.receive(seen.has_acknowledged);
         }
-        if let Some(gate) = &mut self.output.gate {
-            gate.receive(seen, round_trip, self.quic.rtt());
+        if let Some(scheduler) = &mut self.output.scheduler {
+            scheduler.receive(seen, round_trip, self.quic.rtt());
         }
         self.is_address_proven |= seen.acknowledged.is_some();
         if self.quic.remote_address() != address && self.config.tuning.is_for_calls() {
             self.round_trip_before_move = Some(round_trip);
             self.is_address_proven = false;
             self.repeats = None;
-            if let Some(gate) = &mut self.output.gate {
-                gate.elastic.forget_path();
+            if let Some(scheduler) = &mut self.output.scheduler {
+                scheduler.elastic.forget_path();
             }
         }
 
@@ -285,9 +285,9 @@ impl QuicConnection {
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let ((), seen) = hooks::observe(|| self.quic.handle_timeout(now));
 
-        if let Some(gate) = &mut self.output.gate {
-            gate.elastic.note_losses(seen.lost_bytes);
-            let resume_at = gate.elastic.resume_at();
+        if let Some(scheduler) = &mut self.output.scheduler {
+            scheduler.elastic.note_losses(seen.lost_bytes);
+            let resume_at = scheduler.elastic.resume_at();
             self.due.writable |= resume_at.is_some_and(|at| at <= clock::mono(now));
         }
     }
@@ -311,15 +311,15 @@ impl QuicConnection {
 
     /// Tells [`Repeats`] of new packets, if the connection receives a call whose packets may be repeated.
     fn offer_for_repeating(&mut self, transmit: &Transmit, buffer: &[u8], now: Instant) {
-        if let Some(gate) = &self.output.gate
-            && let Some(call) = gate.call(clock::mono(now))
+        if let Some(scheduler) = &self.output.scheduler
+            && let Some(call) = scheduler.call(clock::mono(now))
             && self.config.tuning.repeats(call)
             && self.is_address_proven
         {
             let repeats = self
                 .repeats
                 .get_or_insert_with(|| Box::new(Repeats::new(&self.quic)));
-            repeats.sent(&self.quic, gate.path(), call, transmit, buffer, now);
+            repeats.sent(&self.quic, scheduler.path(), call, transmit, buffer, now);
         }
     }
 
@@ -329,28 +329,28 @@ impl QuicConnection {
         if let Some(repeats) = &mut self.repeats {
             repeats.suspend(now);
         }
-        if let Some(gate) = &mut self.output.gate {
-            gate.elastic.suspend(clock::mono(now));
+        if let Some(scheduler) = &mut self.output.scheduler {
+            scheduler.elastic.suspend(clock::mono(now));
         }
     }
 
     /// Builds at most `segments` new packets in `buffer`.
     fn build_packets(&mut self, now: Instant, segments: usize, buffer: &mut Vec<u8>) -> Option<Transmit> {
         let mut does_call_wait = false;
-        if let Some(gate) = &mut self.output.gate {
+        if let Some(scheduler) = &mut self.output.scheduler {
             // A call's steady packets put off the probe timeout until the window is full, which may take a minute.
             if self
                 .probes
                 .as_ref()
                 .is_some_and(|probes| probes.is_path_down(now))
             {
-                gate.fall_silent();
+                scheduler.fall_silent();
             }
-            does_call_wait = gate.is_shut();
+            does_call_wait = scheduler.is_shut();
         }
 
-        let mut poll = |quic: &mut Connection, segments| match &mut self.output.gate {
-            Some(gate) => gate.transmit(quic, now, segments, buffer),
+        let mut poll = |quic: &mut Connection, segments| match &mut self.output.scheduler {
+            Some(scheduler) => scheduler.transmit(quic, now, segments, buffer),
             None => quic.poll_transmit(now, segments, buffer),
         };
         let mut paced = |quic: &mut Connection, segments| match &mut self.pacer {
@@ -378,13 +378,13 @@ impl QuicConnection {
         Some(transmit)
     }
 
-    /// Called after sending. Returns whether streams may write again after the `Gate`, which keeps queues short for
+    /// Called after sending. Returns whether streams may write again after the `SendScheduler`, which keeps queues short for
     /// media, has held them back. If so, [`Self::poll`] must be called, which reports [`Input::Writable`].
     pub(super) fn has_made_room(&mut self) -> bool {
-        let Some(gate) = &mut self.output.gate else {
+        let Some(scheduler) = &mut self.output.scheduler else {
             return false;
         };
-        let is_renewed = gate.take_renewed();
+        let is_renewed = scheduler.take_renewed();
         self.due.writable |= is_renewed;
         is_renewed
     }

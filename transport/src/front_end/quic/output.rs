@@ -2,16 +2,16 @@
 //! cannot travel in those: video, and frames that are too large.
 //!
 //! Messages wait in our queues and are handed to the library in small chunks, so that they can still be dropped. In a
-//! call, the [`Gate`] says how much.
+//! call, the [`SendScheduler`] says how much.
 
 mod groups;
 mod sender;
 
 use self::groups::Group;
 use self::sender::{Chunk, Sender};
-use super::gate::{Class, Gate};
 use super::listener::QuicListener;
 use super::quinn_internals::fence::{Fence, fenced};
+use super::scheduler::{Class, SendScheduler};
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
 use crate::front_end::copies::{Form, SharedCopies};
@@ -93,15 +93,15 @@ pub(crate) struct Output {
     pub(super) control: Sender,
     /// Limits how much output quinn-proto holds during a voice or video call. It is created with the first datagram or
     /// MEDIA frame.
-    pub(super) gate: Option<Box<Gate>>,
+    pub(super) scheduler: Option<Box<SendScheduler>>,
     /// A datagram was queued since the connection last sent packets.
     pub(super) has_datagram: bool,
     /// The bytes of stream data that were passed to quinn-proto since the connection last sent packets.
     pub(super) new_bytes: usize,
     send_window: u64,
-    /// Whether the gate may cap the congestion window on a slow path.
+    /// Whether the scheduler may cap the congestion window on a slow path.
     may_cap_window: bool,
-    /// Whether the gate keeps a model of the path during a call.
+    /// Whether the scheduler keeps a model of the path during a call.
     pub(super) models_path: bool,
     /// Whether the control stream has Weald's framing, and not that of another application.
     has_weald_framing: bool,
@@ -151,7 +151,10 @@ impl Output {
     pub(super) fn has_backlog(&self) -> bool {
         !self.control.unsent.is_empty()
             || !self.active.is_empty()
-            || self.gate.as_ref().is_some_and(|gate| gate.is_spent())
+            || self
+                .scheduler
+                .as_ref()
+                .is_some_and(|scheduler| scheduler.is_spent())
             || self
                 .media
                 .as_ref()
@@ -164,7 +167,10 @@ impl Output {
     pub(super) fn may_wait(&self) -> bool {
         (LARGE_BYTES..SEND_BYTES).contains(&self.new_bytes)
             && !(self.has_datagram || self.has_backlog())
-            && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
+            && !self
+                .scheduler
+                .as_ref()
+                .is_some_and(|scheduler| scheduler.limits_streams())
     }
 
     /// Whether the output since the connection last sent packets is less than one full UDP send, with no backlog. The
@@ -178,12 +184,12 @@ impl Output {
     /// what it can send at once. Media that is buffered there could not be dropped when it grows too old.
     pub(super) fn carry_media(&mut self, quic: &mut Connection, now: MonoTime) {
         let downloads = self.download_class();
-        let gate = self
-            .gate
-            .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
-        gate.limit_streams(downloads);
+        let scheduler = self
+            .scheduler
+            .get_or_insert_with(|| SendScheduler::new(quic, self.models_path, now));
+        scheduler.limit_streams(downloads);
         if self.may_cap_window {
-            gate.cap_slow_path();
+            scheduler.cap_slow_path();
         }
     }
 
@@ -228,25 +234,25 @@ impl Output {
         // This keeps the connection's next send from being put off behind those of other connections.
         self.has_datagram = true;
         let downloads = self.download_class();
-        let gate = self
-            .gate
-            .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
+        let scheduler = self
+            .scheduler
+            .get_or_insert_with(|| SendScheduler::new(quic, self.models_path, now));
         // The other datagrams are LIVE frames, which are no sign of a call.
         let is_media = (self.features & Features::MEDIA_DATAGRAMS).is_datagram(frame);
         if is_media {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
-            gate.limit_streams(downloads);
-            gate.note_media(now);
+            scheduler.limit_streams(downloads);
+            scheduler.note_media(now);
 
             // One frame that is too large for a datagram opens the media stream, which brings the cap for slow paths. Behind
             // a queue that another flow fills, that cap holds the rate down, and so confirms itself. It stays only if no
             // model keeps a download from filling a slow path's queue, and never for the lab's unmarked video.
-            if gate.elastic.has_model() || matches!(self.queue_limit, QueueLimit::Lab) {
-                gate.uncap_slow_path();
+            if scheduler.elastic.has_model() || matches!(self.queue_limit, QueueLimit::Lab) {
+                scheduler.uncap_slow_path();
             }
         }
-        Some(gate.push(datagram, now))
+        Some(scheduler.push(datagram, now))
     }
 
     /// Queues a MEDIA frame as a datagram or for the media stream. `None` if it has to go through the control stream's
@@ -260,10 +266,10 @@ impl Output {
     ) -> Option<TakenMedia> {
         // Video needs a stream. A group of pictures has hundreds of pieces, and one that is lost spoils the rest.
         if self.queue_limit.video_in(payload(message)).is_some() {
-            let gate = self
-                .gate
-                .get_or_insert_with(|| Gate::new(quic, self.models_path, now));
-            gate.carry_video(quic, now);
+            let scheduler = self
+                .scheduler
+                .get_or_insert_with(|| SendScheduler::new(quic, self.models_path, now));
+            scheduler.carry_video(quic, now);
         } else if let Some(shed) = self.datagram(quic, message, copies, now) {
             return Some(TakenMedia::Sent { shed });
         }
@@ -277,17 +283,17 @@ impl Output {
         Some(TakenMedia::Queued { shed })
     }
 
-    /// [Notes](Gate::note_shed) the MEDIA frames that were dropped when another was queued for a stream.
+    /// [Notes](SendScheduler::note_shed) the MEDIA frames that were dropped when another was queued for a stream.
     pub(super) fn note_shed(&mut self, shed: &mut Drops, now: MonoTime) {
-        if let Some(gate) = &mut self.gate {
-            gate.note_shed(shed, now);
+        if let Some(scheduler) = &mut self.scheduler {
+            scheduler.note_shed(shed, now);
         }
     }
 
     /// Notes that the shard puts off this connection's packets, for lack of time or of room in its socket.
     pub(super) fn note_overload(&mut self) {
-        if let Some(gate) = &mut self.gate {
-            gate.note_overload();
+        if let Some(scheduler) = &mut self.scheduler {
+            scheduler.note_overload();
         }
     }
 
@@ -314,9 +320,9 @@ impl Output {
         is_memory_short: bool,
     ) -> (usize, Drops) {
         let mut shed = Drops::NONE;
-        if let Some(gate) = &mut self.gate {
+        if let Some(scheduler) = &mut self.scheduler {
             let queue = self.media.as_mut().map(|media| &mut media.queue);
-            shed = gate.before_write(quic, outbox, queue, now);
+            shed = scheduler.before_write(quic, outbox, queue, now);
         }
 
         let did_groups_wait = !self.active.is_empty();
@@ -327,11 +333,11 @@ impl Output {
             self.share_path(outbox, more_bytes);
             bytes += more_bytes;
         }
-        if let Some(gate) = &mut self.gate {
+        if let Some(scheduler) = &mut self.scheduler {
             let queue = self.media.as_ref().map(|media| &media.queue);
             let do_stored_wait =
                 outbox.has_durable() || !self.control.unsent.is_empty() || !self.active.is_empty();
-            gate.after_write(outbox, queue, bytes, did_groups_wait, do_stored_wait, now);
+            scheduler.after_write(outbox, queue, bytes, did_groups_wait, do_stored_wait, now);
         }
         (bytes, shed)
     }
@@ -339,15 +345,15 @@ impl Output {
     /// Lets video and stored messages [share the path](MediaQueue::share_path) after a write. Returns whether that has released
     /// a video which now has the path to itself.
     fn share_path(&mut self, outbox: &mut Outbox, written_bytes: usize) -> bool {
-        let Some(gate) = &self.gate else {
+        let Some(scheduler) = &self.scheduler else {
             return false;
         };
-        // A stream that waits for its reader, and not for the gate, must not hold video back. The reserve that stored messages
-        // have beyond video's allowance is too small to count.
+        // A stream that waits for its reader, and not for the scheduler, must not hold video back. The reserve that stored messages
+        // have beyond video's budget is too small to count.
         let has_stored_chunk = self.media.is_some() && !self.control.unsent.is_empty();
         let does_control_wait =
-            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control).video_bytes == 0;
-        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups).video_bytes == 0;
+            (outbox.has_durable() || has_stored_chunk) && scheduler.budget(Class::Control).video_bytes == 0;
+        let do_groups_wait = !self.active.is_empty() && scheduler.budget(Class::Groups).video_bytes == 0;
         let do_stored_wait = does_control_wait || do_groups_wait;
 
         let mut is_released = false;
@@ -389,8 +395,8 @@ impl Output {
 
         let mut bytes = 0;
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
-            bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
-                let bytes_max = allowance
+            bytes += sender.write(quic, &mut self.scheduler, Class::Media, |budget| {
+                let bytes_max = budget
                     .of_media(queue.bytes_ahead_of_video())
                     .min(media_chunk_bytes);
                 let (chunk, taken) = media_chunk(queue.messages(), bytes_max, copies);
@@ -408,11 +414,11 @@ impl Output {
         self.control.is_elastic &= speech_bytes(outbox) == 0;
         bytes += self
             .control
-            .write(quic, &mut self.gate, Class::Control, |allowance| {
+            .write(quic, &mut self.scheduler, Class::Control, |budget| {
                 // A shared chunk has Weald's framing, and carries neither earlier bytes nor a fence.
                 let is_plain = self.has_weald_framing && framed.unsent.is_empty() && self.fences.is_empty();
                 if is_plain && outbox.has_media() {
-                    let bytes_max = allowance.of_media(speech_bytes(outbox)).min(media_chunk_bytes);
+                    let bytes_max = budget.of_media(speech_bytes(outbox)).min(media_chunk_bytes);
                     let (chunk, taken) = media_chunk(outbox.media(), bytes_max, copies);
                     outbox.advance(taken);
                     return chunk;
@@ -425,7 +431,7 @@ impl Output {
                 } else {
                     speech_bytes(outbox)
                 };
-                let bytes_max = allowance.stored_bytes.max(urgent_bytes).min(allowance.bytes);
+                let bytes_max = budget.stored_bytes.max(urgent_bytes).min(budget.bytes);
                 let mut bytes = mem::take(&mut framed.unsent);
                 framed.write(outbox, &mut bytes, bytes_max.min(CHUNK_BYTES));
                 let bytes = if self.fences.is_empty() || bytes.is_empty() {
@@ -455,8 +461,8 @@ impl Output {
         if let Some(mut media) = self.media.take() {
             media.sender.reset(quic, self.session, RESET_NO_ERROR);
         }
-        if let Some(gate) = &mut self.gate {
-            gate.release_streams();
+        if let Some(scheduler) = &mut self.scheduler {
+            scheduler.release_streams();
         }
 
         self.control

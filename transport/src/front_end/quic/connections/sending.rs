@@ -242,9 +242,9 @@ impl Connections {
         // comes.
         let output_awaits_ack = connection
             .output
-            .gate
+            .scheduler
             .as_ref()
-            .is_some_and(|gate| gate.is_shut() || gate.elastic.is_holding());
+            .is_some_and(|scheduler| scheduler.is_shut() || scheduler.elastic.is_holding());
         entry.is_in_call = mem::take(&mut connection.output.has_datagram)
             && (1..LARGE_BYTES).contains(&sent.bytes)
             && !output_awaits_ack;
@@ -277,9 +277,9 @@ impl Connections {
         port.stats().sample(connection, now);
         // `mono` rounds down, so add one to keep the timer from firing early.
         let timeout_at = connection.timeout().map(|at| clock::mono(at) + 1);
-        let gate = connection.output.gate.as_ref();
-        let gate_due_at = gate.and_then(|gate| gate.due_at());
-        let mut timer_at = timeout_at.into_iter().chain(gate_due_at).min();
+        let scheduler = connection.output.scheduler.as_ref();
+        let scheduler_due_at = scheduler.and_then(|scheduler| scheduler.due_at());
+        let mut timer_at = timeout_at.into_iter().chain(scheduler_due_at).min();
         if is_blocked {
             timer_at = timer_at.map(|at| at.max(clock::mono(now) + STALLED_TIMER_MS));
         }

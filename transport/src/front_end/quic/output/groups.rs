@@ -5,8 +5,8 @@ use super::sender::{Chunk, Sender};
 use super::{CHUNK_BYTES, Output, RESET_NO_ERROR, RUN_BYTES_MAX};
 use crate::front_end::copies::SharedCopies;
 use crate::front_end::framing::payload;
-use crate::front_end::quic::gate::{Class, Gate};
 use crate::front_end::quic::quinn_internals::fence::{Fence, fenced};
+use crate::front_end::quic::scheduler::{Class, SendScheduler};
 use bytes::Bytes;
 use drover_engine::core::outbox::{Capacity, Outbound, Outbox, cost};
 use drover_engine::core::streams::{StreamNumber, StreamQueue, TrafficClass};
@@ -41,7 +41,7 @@ impl Group {
     fn write(
         &mut self,
         quic: &mut Connection,
-        gate: &mut Option<Box<Gate>>,
+        scheduler: &mut Option<Box<SendScheduler>>,
         total_cost: &mut usize,
     ) -> usize {
         // Messages that the group sent on the control stream, while it had no stream of its own, must not be overtaken.
@@ -50,7 +50,7 @@ impl Group {
             return 0;
         }
 
-        self.sender.write(quic, gate, Class::Groups, |_| {
+        self.sender.write(quic, scheduler, Class::Groups, |_| {
             let mut chunk = Vec::new();
             let mut is_essential = false;
             while chunk.len() < CHUNK_BYTES
@@ -196,7 +196,7 @@ impl Output {
 
         // The peer could not fetch a refused essential message again, so make room if less than half the queue is free.
         if class == TrafficClass::Essential && !group.queue.capacity(self.queued_cost).is_half() {
-            group.write(quic, &mut self.gate, &mut self.queued_cost);
+            group.write(quic, &mut self.scheduler, &mut self.queued_cost);
         }
         group.queue.push(out, class, &mut self.queued_cost)
     }
@@ -253,7 +253,7 @@ impl Output {
             let Some(group) = self.groups.get_mut(stream) else {
                 return false;
             };
-            bytes += group.write(quic, &mut self.gate, &mut self.queued_cost);
+            bytes += group.write(quic, &mut self.scheduler, &mut self.queued_cost);
             group.active = !group.sender.unsent.is_empty();
             group.active
         });

@@ -1,7 +1,7 @@
-//! Writes to one QUIC stream, as far as flow control and the [`Gate`] allow.
+//! Writes to one QUIC stream, as far as flow control and the [`SendScheduler`] allow.
 
 use crate::front_end::framing::payload;
-use crate::front_end::quic::gate::{Allowance, Class, Gate};
+use crate::front_end::quic::scheduler::{Budget, Class, SendScheduler};
 use crate::front_end::quic::webtransport;
 use crate::limits::unsent::WHOLE_BYTES_MAX;
 use bytes::{Buf as _, Bytes};
@@ -52,47 +52,47 @@ impl Sender {
         }
     }
 
-    /// Writes the chunks of data that `next` returns, until the stream is blocked, the gate allows no more, or a chunk
-    /// is empty. `next` is given what the gate still allows. Returns the bytes written.
+    /// Writes the chunks of data that `next` returns, until the stream is blocked, the scheduler allows no more, or a chunk
+    /// is empty. `next` is given what the scheduler still allows. Returns the bytes written.
     pub(super) fn write(
         &mut self,
         quic: &mut Connection,
-        gate: &mut Option<Box<Gate>>,
+        scheduler: &mut Option<Box<SendScheduler>>,
         class: Class,
-        mut next: impl FnMut(Allowance) -> Chunk,
+        mut next: impl FnMut(Budget) -> Chunk,
     ) -> usize {
         let Some(id) = self.id else { return 0 };
         let mut bytes = 0;
         loop {
-            let allowance = gate
+            let budget = scheduler
                 .as_ref()
-                .map_or(Allowance::UNLIMITED, |gate| gate.allowance(class));
+                .map_or(Budget::UNLIMITED, |scheduler| scheduler.budget(class));
             if self.unsent.is_empty() {
-                let chunk = next(allowance);
+                let chunk = next(budget);
                 self.unsent = chunk.bytes;
                 self.is_elastic = chunk.is_elastic;
             }
-            let allowance = if self.is_elastic {
-                allowance.stored_bytes
+            let budget = if self.is_elastic {
+                budget.stored_bytes
             } else {
-                allowance.bytes
+                budget.bytes
             };
-            if self.unsent.is_empty() || allowance == 0 {
+            if self.unsent.is_empty() || budget == 0 {
                 return bytes;
             }
 
             // The control and media streams can carry MEDIA frames, whose second part must not wait for the next
-            // allowance. So their chunks may exceed the allowance by one such frame.
+            // budget. So their chunks may exceed the budget by one such frame.
             let excess_max = if let Class::Groups = class {
                 0
             } else {
                 WHOLE_BYTES_MAX
             };
             let mut stream = quic.send_stream(id);
-            let written = if self.unsent.len() <= allowance.saturating_add(excess_max) {
+            let written = if self.unsent.len() <= budget.saturating_add(excess_max) {
                 stream.write_chunks(std::slice::from_mut(&mut self.unsent))
             } else {
-                let written = stream.write_chunks(&mut [self.unsent.slice(..allowance)]);
+                let written = stream.write_chunks(&mut [self.unsent.slice(..budget)]);
                 if let Ok(written) = &written {
                     self.unsent.advance(written.bytes);
                 }
@@ -102,8 +102,8 @@ impl Sender {
             match written {
                 Ok(written) => {
                     bytes += written.bytes;
-                    if let Some(gate) = gate {
-                        gate.spend(class, written.bytes, self.is_elastic);
+                    if let Some(scheduler) = scheduler {
+                        scheduler.spend(class, written.bytes, self.is_elastic);
                     }
                 }
                 Err(WriteError::Blocked) => return bytes,

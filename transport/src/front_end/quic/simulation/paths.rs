@@ -117,7 +117,7 @@ fn the_rfcs_recovery_has_none_of_the_other_departures() {
 
         let QuicConnection { output, quic, .. } = &mut *pair.connection;
         output.carry_media(quic, MonoTime::ZERO);
-        let caps_slow_path = output.gate.as_ref().unwrap().caps_slow_path();
+        let caps_slow_path = output.scheduler.as_ref().unwrap().caps_slow_path();
 
         assert_eq!(
             [

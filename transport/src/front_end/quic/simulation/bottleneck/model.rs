@@ -282,8 +282,8 @@ fn there_is_no_model_without_a_call_on_a_saturated_shard_or_with_the_standard_re
     let has_model = |setup, ms| {
         let mut world = start(setup);
         world.run_until(ms);
-        let gate = world.pair.connection.output.gate.as_ref();
-        gate.is_some_and(|gate| gate.elastic.has_model())
+        let scheduler = world.pair.connection.output.scheduler.as_ref();
+        scheduler.is_some_and(|scheduler| scheduler.elastic.has_model())
     };
     let mut standard = history(1000);
     standard.tuning.set_recovery(Recovery::Rfc9002);

@@ -4,7 +4,7 @@
 //! | Module | Its part |
 //! | --- | --- |
 //! | [`datagrams`] | Datagrams wait here, and are handed over about a packet at a time. |
-//! | [`allowances`] | From the first MEDIA frame on, streams hand over only what the path carries in a short time. |
+//! | [`budgets`] | From the first MEDIA frame on, streams hand over only what the path carries in a short time. |
 //! | [`elastic`], [`path_model`] | Video and downloads hand over only what keeps the queue in the network short. |
 //! | [`silence`] | After a probe timeout, nothing is handed over until the peer acknowledges a packet. |
 //! | [`slow_path`] | On a very slow path, the congestion window is capped, unless there is video. |
@@ -13,7 +13,7 @@
 //! Nothing is handed over either while too many bytes are [unconfirmed](Unconfirmed), if they are known to fill a queue
 //! in the network. The congestion controller would keep that queue full.
 
-mod allowances;
+mod budgets;
 mod datagrams;
 mod elastic;
 mod path_model;
@@ -21,14 +21,14 @@ mod silence;
 mod slow_path;
 mod video;
 
-pub(super) use allowances::Class;
+pub(super) use budgets::Class;
 
 use super::quinn_internals::hooks::{Observed, observe, with_window_max};
 use super::quinn_internals::round_trip::Acknowledgement;
 use super::repeats::Call;
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
-use allowances::Allowances;
+use budgets::Budgets;
 use bytes::Bytes;
 use datagrams::Datagrams;
 use drover_common::time::MonoTime;
@@ -44,7 +44,7 @@ use video::Video;
 
 /// What a stream may pass to quinn-proto now.
 #[derive(Clone, Copy)]
-pub(super) struct Allowance {
+pub(super) struct Budget {
     /// The bytes of any kind.
     pub(super) bytes: usize,
     /// The bytes of video and of stored messages. Those are [`elastic`], and never get more.
@@ -52,8 +52,8 @@ pub(super) struct Allowance {
     pub(super) stored_bytes: usize,
 }
 
-impl Allowance {
-    /// The allowance of a connection without a gate.
+impl Budget {
+    /// The budget of a connection without a scheduler.
     pub(super) const UNLIMITED: Self = Self {
         bytes: usize::MAX,
         video_bytes: usize::MAX,
@@ -67,13 +67,13 @@ impl Allowance {
 }
 
 /// Limits how much of a QUIC connection's output is passed to quinn-proto at a time, and queues its datagrams until
-/// then. A connection gets a gate with its first datagram or MEDIA frame.
-pub(super) struct Gate {
+/// then. A connection gets a scheduler with its first datagram or MEDIA frame.
+pub(super) struct SendScheduler {
     limit: UnsentLimit,
     datagrams: Datagrams,
     /// The datagrams that were dropped since the last [`Self::push`].
     shed_datagrams: Drops,
-    allowances: Allowances,
+    budgets: Budgets,
     pub(super) elastic: Elastic,
     silence: Silence,
     slow_path: SlowPath,
@@ -86,15 +86,15 @@ pub(super) struct Gate {
     path: PathStats,
 }
 
-impl Gate {
-    /// A gate for a connection that gets a model of its path in a call if `models_path` is set.
+impl SendScheduler {
+    /// A scheduler for a connection that gets a model of its path in a call if `models_path` is set.
     pub(super) fn new(quic: &mut Connection, models_path: bool, now: MonoTime) -> Box<Self> {
         let stats = quic.stats();
         Box::new(Self {
             limit: UnsentLimit::new(now),
             datagrams: Datagrams::new(quic.datagrams().send_buffer_space()),
             shed_datagrams: Drops::NONE,
-            allowances: Allowances::unlimited(),
+            budgets: Budgets::unlimited(),
             elastic: Elastic::new(models_path),
             silence: Silence::new(&stats),
             slow_path: SlowPath::default(),
@@ -108,18 +108,18 @@ impl Gate {
     /// Limits from now on how much the streams may pass to quinn-proto at a time. It also lets the stream classes with
     /// a higher priority than `downloads` overtake the data that quinn-proto holds already.
     pub(super) fn limit_streams(&mut self, downloads: Class) {
-        self.allowances.limit(downloads);
+        self.budgets.limit(downloads);
     }
 
     /// Undoes `limit_streams`, so that the streams may pass all their data to quinn-proto at once.
     pub(super) fn release_streams(&mut self) {
-        self.allowances.release();
+        self.budgets.release();
         self.elastic = Elastic::new(false);
         self.limit.unconfirmed = Unconfirmed::default();
     }
 
     pub(super) fn limits_streams(&self) -> bool {
-        self.allowances.are_limited()
+        self.budgets.are_limited()
     }
 
     /// Caps the congestion window from now on if the path proves slow. That is for media on a stream, where a lost
@@ -168,9 +168,9 @@ impl Gate {
         &self.path
     }
 
-    /// Whether some class of streams has used up its allowance, so that its streams may be waiting for a new one.
+    /// Whether some class of streams has used up its budget, so that its streams may be waiting for a new one.
     pub(super) fn is_spent(&self) -> bool {
-        self.allowances.is_spent_from(Class::Media) || self.elastic.is_holding()
+        self.budgets.is_spent_from(Class::Media) || self.elastic.is_holding()
     }
 
     /// Whether output is held back until the peer acknowledges something. An incoming acknowledgement must then be
@@ -179,7 +179,7 @@ impl Gate {
         self.is_blocked || self.silence.is_silent() || self.limit.unconfirmed.is_holding()
     }
 
-    /// Why the gate [is shut](Self::is_shut), if it is. `is_capped` says whether the cap for slow paths applies.
+    /// Why the scheduler [is shut](Self::is_shut), if it is. `is_capped` says whether the cap for slow paths applies.
     fn wait(&self, is_capped: bool) -> Option<Reason> {
         if self.silence.is_silent() {
             Some(Reason::Outage)
@@ -203,24 +203,24 @@ impl Gate {
     }
 
     /// The bytes that streams of this class may pass to quinn-proto now.
-    pub(super) fn allowance(&self, class: Class) -> Allowance {
-        let bytes = self.allowances.of(class, &self.limit.unconfirmed);
-        Allowance {
+    pub(super) fn budget(&self, class: Class) -> Budget {
+        let bytes = self.budgets.of(class, &self.limit.unconfirmed);
+        Budget {
             bytes,
-            video_bytes: bytes.min(self.elastic.video_allowance()),
-            stored_bytes: bytes.min(self.elastic.stored_allowance()),
+            video_bytes: bytes.min(self.elastic.video_budget()),
+            stored_bytes: bytes.min(self.elastic.stored_budget()),
         }
     }
 
     /// Notes that a stream of this class has passed bytes to quinn-proto, and whether they are of stored messages.
     pub(super) fn spend(&mut self, class: Class, bytes: usize, is_stored: bool) {
-        self.allowances.spend(class, bytes, &mut self.limit);
+        self.budgets.spend(class, bytes, &mut self.limit);
         self.elastic.spend(bytes, is_stored);
     }
 
     /// Whether streams that had to wait may write again, since the last call.
     pub(super) fn take_renewed(&mut self) -> bool {
-        self.allowances.take_renewed()
+        self.budgets.take_renewed()
     }
 
     /// Notes that a MEDIA frame is to be sent, which prolongs the call. Unconfirmed bytes are limited only during a call.
@@ -260,18 +260,18 @@ impl Gate {
     /// Passes about one packet's worth of waiting datagrams to quinn-proto. Returns whether any left the queue.
     fn hand_over(&mut self, quic: &mut Connection, now: MonoTime) -> bool {
         self.expire_datagrams(now);
-        let portion_bytes = self.limit.portion_bytes();
+        let quantum_bytes = self.limit.quantum_bytes();
         let unconfirmed = &mut self.limit.unconfirmed;
-        if self.allowances.unconfirmed_of(Class::Media, unconfirmed) == 0 {
+        if self.budgets.unconfirmed_of(Class::Media, unconfirmed) == 0 {
             return false;
         }
 
         let mut has_handed_over = false;
         while let Some(bytes) = self
             .datagrams
-            .hand_over_one(quic, portion_bytes, &mut self.shed_datagrams)
+            .hand_over_one(quic, quantum_bytes, &mut self.shed_datagrams)
         {
-            self.allowances.note_unconfirmed(Class::Media, bytes, unconfirmed);
+            self.budgets.note_unconfirmed(Class::Media, bytes, unconfirmed);
             has_handed_over = true;
         }
         has_handed_over
@@ -324,7 +324,7 @@ impl Gate {
         self.silence.begin();
     }
 
-    /// Updates the gate with what a received packet has acknowledged, and the smoothed round trips before and after it.
+    /// Updates the scheduler with what a received packet has acknowledged, and the smoothed round trips before and after it.
     pub(super) fn receive(&mut self, seen: Observed, round_trip_before: Duration, round_trip: Duration) {
         if seen.has_acknowledged {
             self.silence.end();
@@ -353,7 +353,7 @@ impl Gate {
             quic.ping();
             unconfirmed.pinged(0, now);
         }
-        self.allowances.note_holding(unconfirmed.is_holding());
+        self.budgets.note_holding(unconfirmed.is_holding());
     }
 
     /// Passes waiting datagrams to quinn-proto, unless the peer is silent or streams are due to go first, and then
@@ -370,14 +370,14 @@ impl Gate {
         self.elastic.before_packets(now);
         self.ask_for_confirmation(quic, mono);
 
-        // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
+        // Streams get a new budget only when quinn-proto has sent everything, which a steady supply of datagrams
         // would prevent for ever. So datagrams pause for streams that wait for one, but voice does not pause for video.
         let first_class = if self.video.is_carried() {
             Class::Control
         } else {
             Class::Media
         };
-        if !self.silence.is_silent() && !self.allowances.awaits_renewal_from(first_class) {
+        if !self.silence.is_silent() && !self.budgets.awaits_renewal_from(first_class) {
             self.hand_over(quic, mono);
         }
 
@@ -398,17 +398,17 @@ impl Gate {
                 self.note_packets(quic, bytes, seen.has_asked_window, now, mono);
                 return transmit;
             }
-            if self.is_shut() || self.allowances.awaits_packet() {
+            if self.is_shut() || self.budgets.awaits_packet() {
                 return None;
             }
 
             // quinn-proto has sent everything.
-            self.allowances.renew(self.limit.portion_bytes());
+            self.budgets.renew(self.limit.quantum_bytes());
             if self
                 .elastic
                 .renew(quic, self.limit.unconfirmed.is_in_call(mono), mono)
             {
-                self.allowances.note_renewed();
+                self.budgets.note_renewed();
             }
             if !self.hand_over(quic, mono) {
                 return None;
@@ -416,7 +416,7 @@ impl Gate {
         }
     }
 
-    /// Checks for a probe timeout and for losses, and adjusts the allowances, after quinn-proto has built packets of
+    /// Checks for a probe timeout and for losses, and adjusts the budgets, after quinn-proto has built packets of
     /// `bytes` in all. `has_asked_window` says whether it consulted the congestion window for them.
     fn note_packets(
         &mut self,
@@ -442,9 +442,9 @@ impl Gate {
         }
 
         if self.silence.is_silent() {
-            self.allowances.withdraw();
+            self.budgets.withdraw();
         } else {
-            self.allowances.note_packets(bytes, self.limit.portion_bytes());
+            self.budgets.note_packets(bytes, self.limit.quantum_bytes());
         }
     }
 }

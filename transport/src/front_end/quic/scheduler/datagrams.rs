@@ -76,19 +76,19 @@ impl Datagrams {
         shed
     }
 
-    /// Hands the oldest datagram over, unless quinn-proto would then hold several with more than `portion_bytes` or
+    /// Hands the oldest datagram over, unless quinn-proto would then hold several with more than `quantum_bytes` or
     /// [`HANDED_BYTES_MAX`]. Returns its length. If it has to be dropped instead, it is added to `shed`.
     pub(super) fn hand_over_one(
         &mut self,
         quic: &mut Connection,
-        portion_bytes: usize,
+        quantum_bytes: usize,
         shed: &mut Drops,
     ) -> Option<usize> {
         let bytes = self.waiting.front()?.datagram.len();
         let held = self
             .buffer_bytes
             .saturating_sub(quic.datagrams().send_buffer_space());
-        if held > 0 && held + bytes > portion_bytes.min(HANDED_BYTES_MAX) {
+        if held > 0 && held + bytes > quantum_bytes.min(HANDED_BYTES_MAX) {
             return None;
         }
 

@@ -216,7 +216,7 @@ impl PathModel {
     }
 
     /// The bytes of elastic output that may be handed over now. Any amount but 0 may be exceeded to fill a packet.
-    pub(super) fn allowance(&self, now: Instant) -> usize {
+    pub(super) fn budget(&self, now: Instant) -> usize {
         if self.is_aside {
             return usize::MAX;
         }
@@ -225,7 +225,7 @@ impl PathModel {
         bytes.ceil() as usize
     }
 
-    /// After this time there is an allowance, unless an acknowledgement changes that first.
+    /// After this time there is a budget, unless an acknowledgement changes that first.
     pub(super) fn resumes_at(&self) -> Instant {
         self.origin + Duration::from_secs_f64(self.opens_at().max(0.0))
     }

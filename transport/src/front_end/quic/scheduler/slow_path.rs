@@ -7,14 +7,14 @@ use std::time::Duration;
 /// A network path can count as slow only if it carries less than this rate, lost packets included.
 ///
 /// Such a path has room for very few packets in flight, and a congestion controller counts in full-sized packets.
-/// Unless the gate capped the window, the controller would keep overflowing the path's queue, and media on a stream
+/// Unless the scheduler capped the window, the controller would keep overflowing the path's queue, and media on a stream
 /// would wait for one retransmission after another.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 /// Two packet losses within this time show that a slow path's queue has overflowed. A loss counts only if the queueing
 /// delay is at least [`SLOW_QUEUE_MS`].
 const OVERFLOW_MS: u64 = 500;
 /// How long a path counts as slow after its queue has overflowed. Meanwhile streams hand quinn-proto only small
-/// portions, and the bytes in flight are bounded. The bound is what the path carries in a round trip plus
+/// quanta, and the bytes in flight are bounded. The bound is what the path carries in a round trip plus
 /// [`SLOW_FLIGHT_MS`], and at least [`SLOW_FLIGHT_BYTES_MIN`].
 const SLOW_FOR_MS: u64 = 5_000;
 /// At or above this queueing delay, a lost packet is blamed on a full queue in the network and not on random loss.

@@ -29,7 +29,7 @@ pub(in crate::front_end::quic) struct Elastic {
     barred_until: MonoTime,
     kept_until: MonoTime,
     /// The bytes that may be handed over now.
-    allowance: usize,
+    budget: usize,
     /// The bytes that were handed over and are in no packet yet, so that the model does not know of them.
     unsent_bytes: usize,
     /// What is left of the [reserve](RESERVE_BYTES), and when it last grew.
@@ -49,7 +49,7 @@ impl Elastic {
             model: None,
             barred_until: if is_enabled { MonoTime::ZERO } else { MonoTime::MAX },
             kept_until: MonoTime::ZERO,
-            allowance: usize::MAX,
+            budget: usize::MAX,
             unsent_bytes: 0,
             reserve_bytes: 0,
             reserve_grew_at: MonoTime::ZERO,
@@ -64,18 +64,18 @@ impl Elastic {
     }
 
     /// The bytes of video that may be handed over now.
-    pub(super) fn video_allowance(&self) -> usize {
-        self.allowance
+    pub(super) fn video_budget(&self) -> usize {
+        self.budget
     }
 
     /// The bytes of stored messages that may be handed over now.
-    pub(super) fn stored_allowance(&self) -> usize {
-        self.allowance.max(self.reserve_bytes)
+    pub(super) fn stored_budget(&self) -> usize {
+        self.budget.max(self.reserve_bytes)
     }
 
-    /// Whether elastic output waits, and has no allowance.
+    /// Whether elastic output waits, and has no budget.
     pub(in crate::front_end::quic) fn is_holding(&self) -> bool {
-        (self.does_video_wait && self.allowance == 0) || (self.do_stored_wait && self.stored_allowance() == 0)
+        (self.does_video_wait && self.budget == 0) || (self.do_stored_wait && self.stored_budget() == 0)
     }
 
     /// When the connection has to write again, even if no acknowledgement comes.
@@ -95,18 +95,18 @@ impl Elastic {
         self.barred_until = self.barred_until.max(now + SUSPENDED_MS);
     }
 
-    /// Asks the model for the allowance before a write.
+    /// Asks the model for the budget before a write.
     pub(super) fn refresh(&mut self, quic: &Connection, now: MonoTime) {
         let Some(model) = &self.model else {
-            self.allowance = usize::MAX;
+            self.budget = usize::MAX;
             return;
         };
 
-        // Only whole packets are handed over, or each small allowance would cost a packet's header.
+        // Only whole packets are handed over, or each small budget would cost a packet's header.
         let packet_bytes = usize::from(quic.current_mtu()) - PACKET_OVERHEAD_BYTES;
-        let bytes = model.allowance(clock::instant(now));
+        let bytes = model.budget(clock::instant(now));
         let bytes = bytes.saturating_sub(self.unsent_bytes);
-        self.allowance = bytes.checked_next_multiple_of(packet_bytes).unwrap_or(usize::MAX);
+        self.budget = bytes.checked_next_multiple_of(packet_bytes).unwrap_or(usize::MAX);
 
         let periods = now.ms_since(self.reserve_grew_at) / RESERVE_MS;
         self.reserve_grew_at += periods * RESERVE_MS;
@@ -119,7 +119,7 @@ impl Elastic {
             self.reserve_bytes = self.reserve_bytes.saturating_sub(bytes);
         }
         if self.model.is_some() {
-            self.allowance = self.allowance.saturating_sub(bytes);
+            self.budget = self.budget.saturating_sub(bytes);
             self.unsent_bytes += bytes;
         }
     }
@@ -174,13 +174,13 @@ impl Elastic {
             self.model = None;
         } else if self.model.is_none() {
             self.model = Some(PathModel::new(quic.min_rtt(), clock::instant(now)));
-            self.allowance = 0;
+            self.budget = 0;
         }
 
         if !self.is_holding() {
             return false;
         }
-        let stored_allowance = self.stored_allowance();
+        let stored_budget = self.stored_budget();
         self.refresh(quic, now);
         if self.is_holding()
             && let Some(model) = &self.model
@@ -189,6 +189,6 @@ impl Elastic {
             let opens_at = clock::mono(model.resumes_at()).max(now) + 1;
             self.resume_at = Some(opens_at.min(self.reserve_grew_at + RESERVE_MS));
         }
-        self.allowance > 0 || (self.do_stored_wait && self.stored_allowance() > stored_allowance)
+        self.budget > 0 || (self.do_stored_wait && self.stored_budget() > stored_budget)
     }
 }

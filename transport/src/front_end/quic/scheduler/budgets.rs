@@ -1,22 +1,22 @@
 //! How much the streams of a connection in a call may hand over to quinn-proto.
 //!
-//! They may hand over one [portion](crate::limits::unsent), which is what the path carries in a short time, whenever the
+//! They may hand over one [quantum](crate::limits::unsent), which is what the path carries in a short time, whenever the
 //! library has sent everything. Streams are grouped by priority into *classes*, and what a class may still hand over is
-//! its *allowance*. A *download* is any large transfer to the client, such as a replay of history.
+//! its *budget*. A *download* is any large transfer to the client, such as a replay of history.
 
 use crate::limits::unsent::UnsentLimit;
 use drover_media::Unconfirmed;
 use std::mem;
 
-/// Keeps media from starving the other streams. Each [`Class`] of streams has an allowance of bytes, from which the
-/// output of higher classes is deducted too. That deduction leaves each class 1/`RESERVED_SHARE` of a full allowance.
+/// Keeps media from starving the other streams. Each [`Class`] of streams has a budget of bytes, from which the
+/// output of higher classes is deducted too. That deduction leaves each class 1/`RESERVED_SHARE` of a full budget.
 const RESERVED_SHARE: usize = 8;
 /// Output is held back while too many bytes are unconfirmed, that is, not followed by an acknowledged PING. A download
 /// can use up that limit alone, which must not silence a voice call. So each byte of a download earns the streams of a
 /// higher [`Class`] one byte of credit to spend beyond the limit. This is the most credit that can be saved up.
 const CREDIT_BYTES_MAX: usize = 4096;
 
-/// The kinds of stream, from the highest priority to the lowest. All streams of a class share one allowance of bytes
+/// The kinds of stream, from the highest priority to the lowest. All streams of a class share one budget of bytes
 /// that they may pass to quinn-proto.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(in crate::front_end::quic) enum Class {
@@ -25,16 +25,16 @@ pub(in crate::front_end::quic) enum Class {
     Groups,
 }
 
-/// The allowances of one connection's streams.
-pub(super) struct Allowances {
+/// The budgets of one connection's streams.
+pub(super) struct Budgets {
     /// The bytes that the streams of each [`Class`] may still hand over. `None` while the streams are not limited.
     bytes: Option<[usize; 3]>,
     /// The highest-priority class that may carry a download. It is `Groups` if the connection has group streams.
     /// Otherwise it is `Control`, because the control stream then carries those too.
     downloads: Class,
     /// Whether quinn-proto may still hold data that it was given before the streams were limited, which can be a whole
-    /// download. Allowances are usually renewed only once it has sent everything, and a call cannot wait so long. So while
-    /// this is set, the classes with a higher priority than `downloads` get more allowance whenever packets leave.
+    /// download. Budgets are usually renewed only once it has sent everything, and a call cannot wait so long. So while
+    /// this is set, the classes with a higher priority than `downloads` get more budget whenever packets leave.
     is_overtaking: bool,
     /// See [`CREDIT_BYTES_MAX`].
     credit_bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct Allowances {
     is_renewed: bool,
 }
 
-impl Allowances {
+impl Budgets {
     pub(super) fn unlimited() -> Self {
         Self {
             bytes: None,
@@ -78,12 +78,12 @@ impl Allowances {
         self.bytes.is_some()
     }
 
-    /// Whether `class` or a lower one has used up its allowance.
+    /// Whether `class` or a lower one has used up its budget.
     pub(super) fn is_spent_from(&self, class: Class) -> bool {
         self.bytes.is_some_and(|all| all[class as usize..].contains(&0))
     }
 
-    /// Whether `class` or a lower one waits only for its next allowance, and neither for an earlier download to leave
+    /// Whether `class` or a lower one waits only for its next budget, and neither for an earlier download to leave
     /// nor for the peer to confirm earlier output.
     pub(super) fn awaits_renewal_from(&self, class: Class) -> bool {
         self.is_spent_from(class) && !self.is_overtaking && !self.was_holding
@@ -104,9 +104,9 @@ impl Allowances {
     /// the classes above downloads may still spend the credit that downloads have earned, except in a pause, which has
     /// to stop all output.
     pub(super) fn unconfirmed_of(&self, class: Class, unconfirmed: &Unconfirmed) -> usize {
-        match unconfirmed.allowance() {
+        match unconfirmed.budget() {
             0 if class < self.downloads && !unconfirmed.is_pausing() => self.credit_bytes,
-            allowance => allowance,
+            budget => budget,
         }
     }
 
@@ -120,15 +120,15 @@ impl Allowances {
         unconfirmed.sent(bytes);
     }
 
-    /// Deducts bytes that a stream has handed over from the allowance of `class`, and from those of the lower classes.
+    /// Deducts bytes that a stream has handed over from the budget of `class`, and from those of the lower classes.
     pub(super) fn spend(&mut self, class: Class, bytes: usize, limit: &mut UnsentLimit) {
         self.note_unconfirmed(class, bytes, &mut limit.unconfirmed);
 
-        let reserved = limit.portion_bytes() / RESERVED_SHARE;
+        let reserved = limit.quantum_bytes() / RESERVED_SHARE;
         if let Some([own, lower @ ..]) = self.bytes.as_mut().map(|all| &mut all[class as usize..]) {
             *own = own.saturating_sub(bytes);
-            for allowance in lower {
-                *allowance = allowance.saturating_sub(bytes).max(reserved.min(*allowance));
+            for budget in lower {
+                *budget = budget.saturating_sub(bytes).max(reserved.min(*budget));
             }
             self.awaits_packet |= bytes > 0;
         }
@@ -141,16 +141,16 @@ impl Allowances {
     }
 
     /// Notes that quinn-proto has built packets of `bytes` in all.
-    pub(super) fn note_packets(&mut self, bytes: usize, portion_bytes: usize) {
+    pub(super) fn note_packets(&mut self, bytes: usize, quantum_bytes: usize) {
         self.awaits_packet = false;
         if self.is_overtaking {
             // Up to two classes write while the download leaves. Each gets half of what has just left, so they add
             // data no faster than it is sent.
-            self.add(self.downloads as usize, bytes / 2, portion_bytes);
+            self.add(self.downloads as usize, bytes / 2, quantum_bytes);
         }
     }
 
-    /// Takes all allowances away, after quinn-proto has built packets for a peer that is silent.
+    /// Takes all budgets away, after quinn-proto has built packets for a peer that is silent.
     pub(super) fn withdraw(&mut self) {
         self.awaits_packet = false;
         if let Some(all) = &mut self.bytes {
@@ -158,22 +158,22 @@ impl Allowances {
         }
     }
 
-    /// Gives each class a full portion, once quinn-proto has sent everything.
-    pub(super) fn renew(&mut self, portion_bytes: usize) {
+    /// Gives each class a full quantum, once quinn-proto has sent everything.
+    pub(super) fn renew(&mut self, quantum_bytes: usize) {
         self.is_overtaking = false;
         let all_classes = usize::MAX;
-        self.add(all_classes, portion_bytes, portion_bytes);
+        self.add(all_classes, quantum_bytes, quantum_bytes);
     }
 
-    /// Adds `bytes` to the allowances of so many of the highest classes. No allowance grows beyond one portion.
-    fn add(&mut self, classes: usize, bytes: usize, portion_bytes: usize) {
-        for allowance in self.bytes.iter_mut().flatten().take(classes) {
-            self.is_renewed |= *allowance == 0;
-            *allowance = (*allowance + bytes).min(portion_bytes);
+    /// Adds `bytes` to the budgets of so many of the highest classes. No budget grows beyond one quantum.
+    fn add(&mut self, classes: usize, bytes: usize, quantum_bytes: usize) {
+        for budget in self.bytes.iter_mut().flatten().take(classes) {
+            self.is_renewed |= *budget == 0;
+            *budget = (*budget + bytes).min(quantum_bytes);
         }
     }
 
-    /// Notes that streams which waited for something else than their allowance may write again.
+    /// Notes that streams which waited for something else than their budget may write again.
     pub(super) fn note_renewed(&mut self) {
         self.is_renewed = true;
     }
