@@ -4,14 +4,14 @@
 //! | --- | --- |
 //! | [`Rules`] | the trait that a protocol implements |
 //! | [`event`], [`effects`], [`store`] | what comes into a shard, what goes out, and what it asks of a store |
-//! | [`Mail`], [`Migration`] | a message or a session on its way to another shard |
+//! | [`EngineMessage`], [`Migration`] | a message or a session on its way to another shard |
 //! | [`Connections`], [`outbox`] | sessions by connection, and a connection's outbound queue |
 //! | `paged` | a vector that grows without a pause |
 //! | [`streams`] | further streams of a connection, and their queues |
 //! | [`Replies`] | answers held in request order until their commit is durable |
 //! | [`Commits`] | group commit: one batch in flight while the next one fills |
-//! | `tracks` | which realms share their commits: all on the embedded store, and none on a database |
-//! | [`Tickets`] | outstanding requests |
+//! | `pipelines` | which realms share their commits: all on the embedded store, and none on a database |
+//! | [`PendingRequests`] | outstanding requests |
 //! | [`Timers`] | deadlines |
 //! | [`Realms`], [`shard_of`] | the realms in memory, and which shard owns a realm |
 //! | [`Placement`], [`Destination`] | which node serves a realm; calls and sessions on their way to another |
@@ -32,14 +32,16 @@ mod connections;
 mod counter;
 pub mod disk_budget;
 pub mod effects;
+mod engine_message;
 pub mod event;
 pub mod import;
 pub(crate) mod index;
 pub mod invariant;
 pub(crate) mod lister;
-mod mail;
 pub mod outbox;
 pub(crate) mod paged;
+mod pending_requests;
+mod pipelines;
 mod placement;
 mod realms;
 pub mod refusal_log;
@@ -50,27 +52,25 @@ mod rules;
 pub(crate) mod slot_counts;
 pub mod store;
 pub mod streams;
-mod tickets;
 mod timers;
-mod tracks;
 pub mod wake;
 
 pub(crate) use crate::cause::Cause;
-pub(crate) use tracks::{Batched, Track, Tracks};
+pub(crate) use pipelines::{Batched, CommitPipelines, PipelineId};
 
 pub use commits::Commits;
 pub use connections::Connections;
 pub use counter::Counter;
 pub use effects::{CloseHow, CloseReason, Effects};
-pub use event::{ConnId, Flow, Inbound, Now, Opening, Peer, Ticket};
-pub use mail::{LockReply, Mail, Migration, Protocol};
+pub use engine_message::{EngineMessage, LockReply, Migration, Protocol};
+pub use event::{ConnId, Flow, Inbound, Now, Opening, Peer, RequestId};
 pub use paged::PagedVec;
+pub use pending_requests::PendingRequests;
 pub use placement::Placement;
 pub use realms::{RealmSlot, RealmState, Realms, shard_key, shard_of};
 pub use refused::{ConnPhase, RefusedRequest};
-pub use remote::{CallError, Caller, Destination};
+pub use remote::{Caller, Destination, RpcError};
 pub use replies::Replies;
 pub use rules::{Rules, RulesFactory};
 pub use store::{Answer, Request};
-pub use tickets::Tickets;
 pub use timers::Timers;

@@ -39,8 +39,8 @@ use crate::core::budget::LogThrottle;
 use crate::core::disk_budget::DiskBudget;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{
-    Answer, Cause, ConnId, Connections, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Placement,
-    Protocol, Rules, Ticket, Tickets, Timers, codec,
+    Answer, Cause, ConnId, Connections, Effects, EngineMessage, Flow, Inbound, Migration, Now, Opening,
+    PendingRequests, Placement, Protocol, RequestId, Rules, Timers, codec,
 };
 use bytes::Bytes;
 use directory::Directory;
@@ -60,21 +60,21 @@ pub const PROTOCOL: Protocol = Protocol(3);
 /// The interval of expiry, compaction and retries after a storage failure.
 const SWEEP_MS: u64 = 1000;
 
-/// The hub's mail.
+/// The hub's engine message.
 enum Posted {
     Trust(Arc<Trust>),
     Config(Arc<Config>),
 }
 
-/// Mail for the hub's shard ([`Config::home`]) that replaces the set of trusted edges and their keys.
-pub fn trust_update(trust: Arc<Trust>) -> Mail {
-    Mail::new(PROTOCOL, Posted::Trust(trust))
+/// Engine message for the hub's shard ([`Config::home`]) that replaces the set of trusted edges and their keys.
+pub fn trust_update(trust: Arc<Trust>) -> EngineMessage {
+    EngineMessage::new(PROTOCOL, Posted::Trust(trust))
 }
 
-/// Mail for the hub's shard ([`Config::home`]) that replaces the settings. Only the limits on outboxes and submits may
+/// Engine message for the hub's shard ([`Config::home`]) that replaces the settings. Only the limits on outboxes and submits may
 /// differ from the old settings. [`Config::limits`] must not, because the edges were told those when they connected.
-pub fn reconfigure(config: Arc<Config>) -> Mail {
-    Mail::new(PROTOCOL, Posted::Config(config))
+pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
+    EngineMessage::new(PROTOCOL, Posted::Config(config))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +126,7 @@ pub struct Hub {
     /// When the periodic work is next due, which also loads a hub that is unloaded. 0 means at once.
     sweep_at: MonoTime,
     timers: Timers<ConnId>,
-    tickets: Tickets<Purpose>,
+    pending_requests: PendingRequests<Purpose>,
     warnings: LogThrottle,
     refusals: RefusalLog,
 }
@@ -167,7 +167,7 @@ impl Hub {
             backing_off: false,
             sweep_at: MonoTime::ZERO,
             timers: Timers::default(),
-            tickets: Tickets::new(PROTOCOL),
+            pending_requests: PendingRequests::new(PROTOCOL),
             warnings: LogThrottle::default(),
             refusals: RefusalLog::default(),
         }
@@ -289,8 +289,8 @@ impl Rules for Hub {
         self.writable.insert(conn);
     }
 
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
-        match (self.tickets.redeem(ticket), answer) {
+    fn stored(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
+        match (self.pending_requests.redeem(request_id), answer) {
             (Some(Purpose::Load(step)), answer) => self.loaded(now, step, answer, fx),
             // The realm was dropped while the request was in flight.
             _ if self.phase != Phase::Serving => {}
@@ -309,8 +309,8 @@ impl Rules for Hub {
         }
     }
 
-    fn posted(&mut self, now: Now, mail: Mail, _: &mut dyn Effects) {
-        let old = match mail.open() {
+    fn posted(&mut self, now: Now, engine_message: EngineMessage, _: &mut dyn Effects) {
+        let old = match engine_message.open() {
             Posted::Trust(trust) => std::mem::replace(&mut self.trust, trust),
             Posted::Config(config) => {
                 self.config = config;
@@ -344,7 +344,7 @@ impl Rules for Hub {
             self.backing_off = false;
             match self.phase {
                 _ if self.draining || !self.is_open() => {}
-                Phase::Unloaded if self.tickets.is_empty() => self.load(fx),
+                Phase::Unloaded if self.pending_requests.is_empty() => self.load(fx),
                 Phase::Serving => self.sweep(now),
                 _ => {}
             }

@@ -14,7 +14,7 @@
 //! ```
 //! # use drover_engine::core::effects::{SlowCheck, StoreEffects, StreamEffects, TenantEffects, ThreadEffects};
 //! # use drover_engine::core::wake::Wake;
-//! # use drover_engine::core::{CloseHow, CloseReason, Mail, Migration, Request, Ticket};
+//! # use drover_engine::core::{CloseHow, CloseReason, EngineMessage, Migration, Request, RequestId};
 //! # use drover_engine::Cause;
 //! use bytes::Bytes;
 //! use drover_engine::core::effects::{ConnectionEffects, SingleNode};
@@ -52,13 +52,13 @@
 //! # impl StreamEffects for Sent {}
 //! # impl TenantEffects for Sent {}
 //! # impl StoreEffects for Sent {
-//! #   fn request(&mut self, _: Ticket, _: Request) {}
+//! #   fn request(&mut self, _: RequestId, _: Request) {}
 //! # }
 //! # impl ThreadEffects for Sent {
 //! #   fn migrate(&mut self, _: ConnId, _: usize, _: Box<Migration>) {}
-//! #   fn post(&mut self, _: usize, _: Mail) {}
+//! #   fn post(&mut self, _: usize, _: EngineMessage) {}
 //! #   fn wake(&mut self, _: Vec<Wake>) {}
-//! #   fn offload(&mut self, _: Ticket, _: Box<dyn SlowCheck>) -> bool { false }
+//! #   fn offload(&mut self, _: RequestId, _: Box<dyn SlowCheck>) -> bool { false }
 //! # }
 //!
 //! let config = Arc::new(Config::default());
@@ -68,7 +68,7 @@
 //! shard.add(Box::new(Weald::new(0, config, directory, Arc::default(), challenges)));
 //!
 //! let now = Now { mono: MonoTime::ZERO, wall: WallTime::from_ms(1_800_000_000_000) };
-//! let conn = ConnId { slot: 0, generation: 1 };
+//! let conn = ConnId { index: 0, generation: 1 };
 //! let mut sent = Sent(Vec::new());
 //! shard.open(now, conn, weald::PROTOCOL, Peer { source: "192.0.2.1".into() }.into(), &mut sent);
 //!

@@ -3,8 +3,8 @@
 
 use crate::core::event::Event;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Flow, Inbound, Now, Opening, Placement,
-    Protocol, Ticket,
+    Answer, Caller, Cause, CloseHow, CloseReason, ConnId, Flow, Inbound, Now, Opening, Placement, Protocol,
+    RequestId, RpcError,
 };
 use crate::core::{Effects, Rules};
 use bytes::Bytes;
@@ -101,8 +101,8 @@ impl Shard {
     }
 
     /// The answer to [`request`](crate::core::effects::StoreEffects::request).
-    pub fn stored<E: Effects>(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut E) {
-        self.with(ticket.protocol(), |r| r.stored(now, ticket, answer, fx));
+    pub fn stored<E: Effects>(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut E) {
+        self.with(request_id.protocol(), |r| r.stored(now, request_id, answer, fx));
     }
 
     /// See [`Rules::placed`].
@@ -176,8 +176,8 @@ impl Shard {
         self.with(self.speaks(conn), |r| r.stranded(now, conn, fx));
     }
 
-    /// See [`Rules::called`].
-    pub fn called<E: Effects>(
+    /// See [`Rules::on_rpc`].
+    pub fn on_rpc<E: Effects>(
         &mut self,
         now: Now,
         protocol: Protocol,
@@ -186,20 +186,22 @@ impl Shard {
         fx: &mut E,
     ) {
         match self.rules(protocol) {
-            Some(rules) => rules.called(now, caller, request, fx),
+            Some(rules) => rules.on_rpc(now, caller, request, fx),
             None => fx.reply(caller, Bytes::new()),
         }
     }
 
-    /// See [`Rules::replied`].
-    pub fn replied<E: Effects>(
+    /// See [`Rules::on_rpc_reply`].
+    pub fn on_rpc_reply<E: Effects>(
         &mut self,
         now: Now,
-        ticket: Ticket,
-        reply: Result<Bytes, CallError>,
+        request_id: RequestId,
+        reply: Result<Bytes, RpcError>,
         fx: &mut E,
     ) {
-        self.with(ticket.protocol(), |r| r.replied(now, ticket, reply, fx));
+        self.with(request_id.protocol(), |r| {
+            r.on_rpc_reply(now, request_id, reply, fx)
+        });
     }
 
     /// Hands an [`Event`] to the protocol that it belongs to, or to all protocols if it concerns the whole shard.
@@ -217,18 +219,22 @@ impl Shard {
             Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
             Event::Capacity { conn } => self.with(self.speaks(conn), |r| r.capacity(now, conn, fx)),
             // Another thread has checked whether an invite code matches its hash.
-            Event::Offloaded { ticket, matches } => {
-                self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
+            Event::Offloaded { request_id, matches } => {
+                self.with(request_id.protocol(), |r| {
+                    r.offloaded(now, request_id, matches, fx)
+                });
             }
-            Event::Posted(mail) => self.with(mail.protocol(), |r| match mail.into_lock_request() {
-                // This is not a failure: all other mail is the protocol's own.
-                Err(mail) => r.posted(now, mail, fx),
-                // A lock keeps a realm out of memory while another thread writes to it. `Mail::lock` carries a reply
-                // callback, and `Mail::release` does not.
-                Ok(request) => match request.reply {
-                    Some(reply) => r.lock(now, request.realm, reply, fx),
-                    None => r.release(now, request.realm, fx),
-                },
+            Event::Posted(engine_message) => self.with(engine_message.protocol(), |r| {
+                match engine_message.into_lock_request() {
+                    // This is not a failure: all other engine message is the protocol's own.
+                    Err(engine_message) => r.posted(now, engine_message, fx),
+                    // A lock keeps a realm out of memory while another thread writes to it. `EngineMessage::lock` carries a reply
+                    // callback, and `EngineMessage::release` does not.
+                    Ok(request) => match request.reply {
+                        Some(reply) => r.lock(now, request.realm, reply, fx),
+                        None => r.release(now, request.realm, fx),
+                    },
+                }
             }),
             Event::Tick => {
                 for rules in self.all_mut() {
@@ -276,7 +282,7 @@ impl Shard {
 
     /// Records which protocol a connection speaks.
     fn bind(&mut self, conn: ConnId, protocol: Protocol) {
-        let at = conn.slot as usize;
+        let at = conn.index as usize;
         self.speaks.resize(self.speaks.len().max(at + 1), protocol);
         self.speaks[at] = protocol;
     }
@@ -284,7 +290,7 @@ impl Shard {
     /// The protocol of a connection.
     #[inline]
     pub fn speaks(&self, conn: ConnId) -> Protocol {
-        self.speaks.get(conn.slot as usize).copied().unwrap_or_default()
+        self.speaks.get(conn.index as usize).copied().unwrap_or_default()
     }
 
     #[inline]

@@ -41,8 +41,9 @@ pub use records::{HEADER_KEY, is_namespace, namespace_of, purge_mark, queue_of};
 use crate::core::disk_budget::DiskBudget;
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Inbound, LockReply, Mail,
-    Migration, Now, Opening, Placement, Protocol, Realms, Rules, Ticket, Tickets, shard_of,
+    Answer, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, EngineMessage, Flow, Inbound, LockReply,
+    Migration, Now, Opening, PendingRequests, Placement, Protocol, Realms, RequestId, RpcError, Rules,
+    shard_of,
 };
 use bytes::Bytes;
 use context::{Common, Context, Pending};
@@ -61,7 +62,7 @@ pub const PROTOCOL: Protocol = Protocol(1);
 
 /// The internal messages that are posted to a shard's Skald state.
 enum Posted {
-    /// Moves a connection to the shard with this index. A shard mails this to itself, which delays the move until
+    /// Moves a connection to the shard with this index. A shard engine messages this to itself, which delays the move until
     /// the handler of the connection's first message has returned `Flow::Pause`.
     Migrate(ConnId, usize, Box<Admission>),
     ForgetToken(NamespaceId, PublicKey, String),
@@ -82,22 +83,22 @@ enum Posted {
     Reconfigure(Arc<Config>),
 }
 
-/// Returns the mail that replaces a shard's settings. It is to be posted to every shard. A larger frame size applies to
+/// Returns the engine message that replaces a shard's settings. It is to be posted to every shard. A larger frame size applies to
 /// new connections only, and the sweep keeps its interval.
-pub fn reconfigure(config: Arc<Config>) -> Mail {
-    Mail::new(PROTOCOL, Posted::Reconfigure(config))
+pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
+    EngineMessage::new(PROTOCOL, Posted::Reconfigure(config))
 }
 
-/// Returns a shard's index and the mail to post there, which removes a dead push token unless the device has replaced
+/// Returns a shard's index and the engine message to post there, which removes a dead push token unless the device has replaced
 /// the token. `shards` is the number of shards. If another node serves the namespace, the shard passes the request on.
 pub fn forget_token(
     namespace: NamespaceId,
     device: PublicKey,
     token: String,
     shards: usize,
-) -> (usize, Mail) {
-    let mail = Mail::new(PROTOCOL, Posted::ForgetToken(namespace, device, token));
-    (shard_of(&records::realm_of(&namespace), shards), mail)
+) -> (usize, EngineMessage) {
+    let engine_message = EngineMessage::new(PROTOCOL, Posted::ForgetToken(namespace, device, token));
+    (shard_of(&records::realm_of(&namespace), shards), engine_message)
 }
 
 /// Skald's state on one shard.
@@ -130,7 +131,7 @@ impl Skald {
                 .update(&index.to_be_bytes())
                 .finalize_xof(),
             sessions: Default::default(),
-            tickets: Tickets::new(PROTOCOL),
+            pending_requests: PendingRequests::new(PROTOCOL),
             timers: Default::default(),
             commits: Default::default(),
             dirty: Vec::new(),
@@ -304,14 +305,14 @@ impl Rules for Skald {
             });
     }
 
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
-        if let Some(pending) = self.shard.tickets.redeem(ticket) {
+    fn stored(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
+        if let Some(pending) = self.shard.pending_requests.redeem(request_id) {
             self.router(now, fx).stored(pending, answer);
         }
     }
 
-    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {
-        self.router(now, fx).posted(mail.open());
+    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
+        self.router(now, fx).posted(engine_message.open());
     }
 
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
@@ -347,22 +348,28 @@ impl Rules for Skald {
                 .locked
                 .iter()
                 .all(|realm| self.shard.placement.is_here(realm))
-            && !self.shard.tickets.values().any(is_stale)
+            && !self.shard.pending_requests.values().any(is_stale)
     }
 
     fn busy_slots(&self, slots: &mut SlotSet) {
         slots.extend(self.shard.busy.slots());
     }
 
-    fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
+    fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         match remote::Call::decode(&request) {
-            Some(call) => self.router(now, fx).called(caller, call),
+            Some(call) => self.router(now, fx).on_rpc(caller, call),
             None => fx.reply(caller, Bytes::new()),
         }
     }
 
-    fn replied(&mut self, now: Now, ticket: Ticket, _: Result<Bytes, CallError>, _: &mut dyn Effects) {
-        if let Some(Pending::RemoteSweep) = self.shard.tickets.redeem(ticket) {
+    fn on_rpc_reply(
+        &mut self,
+        now: Now,
+        request_id: RequestId,
+        _: Result<Bytes, RpcError>,
+        _: &mut dyn Effects,
+    ) {
+        if let Some(Pending::RemoteSweep) = self.shard.pending_requests.redeem(request_id) {
             self.shard.sweep.lister.call_done(now);
         }
     }
@@ -398,7 +405,7 @@ impl Rules for Skald {
     }
 
     fn drained(&self) -> bool {
-        self.shard.tickets.is_empty()
+        self.shard.pending_requests.is_empty()
             && self.shard.dirty.is_empty()
             && self.shard.commits.batches().all(|batch| batch.due_at.is_none())
     }

@@ -1,7 +1,7 @@
 //! The TrueSeal relay: anonymous pushes into per-device inboxes, delivered until the device acknowledges them.
 //!
 //! An inbox is a realm. A receive session moves to the shard of its inbox. A push session stays where it was accepted;
-//! its pushes travel to their inboxes and the outcomes travel back, one mail per shard and turn. To an inbox on
+//! its pushes travel to their inboxes and the outcomes travel back, one engine message per shard and turn. To an inbox on
 //! another node, a receive session is forwarded and each push is a call.
 //!
 //! | Module | Contents |
@@ -44,9 +44,9 @@ use crate::core::disk_budget::DiskBudget;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Connections, Effects, Flow, Inbound,
-    LockReply, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers, Track,
-    Tracks,
+    Answer, Caller, Cause, CloseHow, CloseReason, CommitPipelines, ConnId, Connections, Effects,
+    EngineMessage, Flow, Inbound, LockReply, Migration, Now, Opening, PendingRequests, PipelineId, Placement,
+    Protocol, RequestId, RpcError, Rules, Timers,
 };
 use bytes::Bytes;
 use drover_common::time::MonoTime;
@@ -74,20 +74,20 @@ pub fn target(variant: Variant) -> &'static str {
     }
 }
 
-/// Builds mail that replaces the limits of the shard that receives it.
+/// Builds engine message that replaces the limits of the shard that receives it.
 /// Send it to every shard. `config` must have as many shards as the settings that it replaces, and either their store
 /// limit or a [resized](StoreLimit::resized) clone of it.
-pub fn reconfigure(config: Arc<Config>) -> Mail {
+pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
     let transfer = push::Transfer {
         settings: Some(config),
         ..push::Transfer::default()
     };
-    Mail::new(PROTOCOL, transfer)
+    EngineMessage::new(PROTOCOL, transfer)
 }
 
 /// What an outstanding request to the store or to another node is for.
 enum Pending {
-    Commit(Track<Key>),
+    Commit(PipelineId<Key>),
     Load(Key),
     /// A read of the next blobs to deliver to this session, within this range of sequence numbers.
     Page(ConnId, RangeInclusive<u64>),
@@ -112,21 +112,21 @@ pub struct TrueSeal {
     /// Sessions that may have something to send at the end of the turn.
     dirty: Vec<ConnId>,
     inboxes: HashMap<Key, Box<inbox::Inbox>>,
-    /// This turn's mail, by destination shard.
+    /// This turn's engine message, by destination shard.
     outgoing: Vec<push::Transfer>,
     /// This turn's replies to other nodes.
     replies: Vec<(Caller, push::Outcome)>,
     /// The size of the pushes that have no outcome yet, in bytes plus a fixed amount for each. It covers those that
     /// this shard's sessions have read and those that other nodes have sent.
     unanswered_bytes: usize,
-    commits: Tracks<Key, Vec<commit::Change>>,
+    commits: CommitPipelines<Key, Vec<commit::Change>>,
     placement: Placement,
     /// The number of this shard's receive sessions in each slot.
     receivers: SlotCounts,
     /// The number of pushes in each slot that wait for the reply of another node.
     remote_pushes: SlotCounts,
     sweep: sweep::Sweep,
-    tickets: Tickets<Pending>,
+    pending_requests: PendingRequests<Pending>,
     timers: Timers<Timer>,
     recovery: recover::Recovery,
     failure_log: LogThrottle,
@@ -148,12 +148,12 @@ impl TrueSeal {
             dirty: Vec::new(),
             inboxes: HashMap::new(),
             unanswered_bytes: 0,
-            commits: Tracks::default(),
+            commits: CommitPipelines::default(),
             replies: Vec::new(),
             placement: Placement::default(),
             receivers: SlotCounts::default(),
             remote_pushes: SlotCounts::default(),
-            tickets: Tickets::new(PROTOCOL),
+            pending_requests: PendingRequests::new(PROTOCOL),
             timers: Timers::default(),
             recovery: recover::Recovery::default(),
             failure_log: LogThrottle::default(),
@@ -175,7 +175,10 @@ impl TrueSeal {
             || !self.replies.is_empty()
             || self.recovery.is_due()
             || self.can_commit()
-            || self.outgoing.iter().any(|mail| !mail.is_empty())
+            || self
+                .outgoing
+                .iter()
+                .any(|engine_message| !engine_message.is_empty())
     }
 
     /// Counts and logs a store failure. For privacy, the line names no inbox, and is throttled so that the log does not
@@ -273,12 +276,18 @@ impl Rules for TrueSeal {
         slots.extend(self.receivers.slots());
     }
 
-    fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
+    fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         self.serve_call(now, caller, &request, fx);
     }
 
-    fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, _: &mut dyn Effects) {
-        match self.tickets.redeem(ticket) {
+    fn on_rpc_reply(
+        &mut self,
+        now: Now,
+        request_id: RequestId,
+        reply: Result<Bytes, RpcError>,
+        _: &mut dyn Effects,
+    ) {
+        match self.pending_requests.redeem(request_id) {
             Some(Pending::RemotePush(origin, slot)) => {
                 self.remote_pushes.remove(slot);
                 self.answer(origin, remote::outcome(reply));
@@ -317,12 +326,12 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
-        match (self.tickets.redeem(ticket), answer) {
-            (Some(Pending::Commit(track)), Answer::Append(outcomes))
-                if self.commits.in_flight(track).map(Vec::len) == Some(outcomes.len()) =>
+    fn stored(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
+        match (self.pending_requests.redeem(request_id), answer) {
+            (Some(Pending::Commit(pipeline)), Answer::Append(outcomes))
+                if self.commits.in_flight(pipeline).map(Vec::len) == Some(outcomes.len()) =>
             {
-                self.committed(now, track, outcomes)
+                self.committed(now, pipeline, outcomes)
             }
             (Some(Pending::Load(key)), _) if self.recovery.is_dropped(key) => {}
             (Some(Pending::Load(key)), Answer::Head(head)) => self.head_loaded(now, key, head, fx),
@@ -335,13 +344,13 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {
+    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
         let push::Transfer {
             pushes,
             outcomes,
             sweep,
             settings,
-        } = mail.open();
+        } = engine_message.open();
         if let Some(config) = settings {
             self.config = config;
         }
@@ -381,13 +390,13 @@ impl Rules for TrueSeal {
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.commit(fx);
 
-        for (shard, mail) in self
+        for (shard, engine_message) in self
             .outgoing
             .iter_mut()
             .enumerate()
-            .filter(|(_, mail)| !mail.is_empty())
+            .filter(|(_, engine_message)| !engine_message.is_empty())
         {
-            fx.post(shard, Mail::new(PROTOCOL, mem::take(mail)));
+            fx.post(shard, EngineMessage::new(PROTOCOL, mem::take(engine_message)));
         }
         for (caller, outcome) in mem::take(&mut self.replies) {
             fx.reply(caller, remote::reply(outcome));
@@ -408,6 +417,6 @@ impl Rules for TrueSeal {
     }
 
     fn drained(&self) -> bool {
-        self.unanswered_bytes == 0 && self.tickets.is_empty() && !self.has_output()
+        self.unanswered_bytes == 0 && self.pending_requests.is_empty() && !self.has_output()
     }
 }

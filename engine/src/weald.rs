@@ -4,7 +4,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `rules` | receives the shard's events |
-//! | `router` | runs the parts, routes mail, calls and store answers, and loads and stops realms |
+//! | `router` | runs the parts, routes engine message, calls and store answers, and loads and stops realms |
 //! | `session` | the connections: CONNECT and AUTH, each frame's checks, replies, deadlines and forwarding |
 //! | [`tenant`] | the operator's requests: creation, state, limits, usage, removal, transfer and import |
 //! | `realtime` | CALL, MEDIA, LIVE and wakes |
@@ -46,7 +46,7 @@ pub use realm::{bootstrap, code, directory, wake};
 use crate::core::event::{ConnId, Now};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::wake::{Category, WakeHandle};
-use crate::core::{Answer, CallError, Effects, Placement, Ticket, Tickets, shard_of};
+use crate::core::{Answer, Effects, PendingRequests, Placement, RequestId, RpcError, shard_of};
 use bytes::Bytes;
 use config::Config;
 use context::env::{Env, ImportLocks};
@@ -143,7 +143,7 @@ pub(crate) enum Posted {
     /// them.
     Rows(Vec<tenant::rows::Row>, Reply<Vec<tenant::rows::Row>>),
     /// The object store has finished a job.
-    Blob(Ticket, drover_storage::blob::Output),
+    Blob(RequestId, drover_storage::blob::Output),
     /// The operator sets the restore marker, which makes the collector keep unreferenced media objects for this many of
     /// the passes that list the object store.
     SetRestoreMarker(u64, Reply<()>),
@@ -201,7 +201,7 @@ pub struct Weald {
     loads: Loads,
     censuses: Censuses,
     log: Log,
-    pending: Tickets<Pending>,
+    pending: PendingRequests<Pending>,
     multi_gets: MultiGets,
     codes: Codes,
     control: Control,
@@ -264,7 +264,7 @@ impl Weald {
             loads: Loads::new(preload),
             censuses: Censuses::default(),
             log: Log::new(),
-            pending: Tickets::new(PROTOCOL),
+            pending: PendingRequests::new(PROTOCOL),
             multi_gets: MultiGets::default(),
             codes: Codes::default(),
             control: Control::default(),
@@ -299,7 +299,7 @@ impl Weald {
 /// What to do with a result once it has arrived.
 pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send>;
 
-/// What to do when the answer to an outstanding request arrives. It is stored under the request's ticket. The [`Log`]
+/// What to do when the answer to an outstanding request arrives. It is stored under the request's request id. The [`Log`]
 /// keeps its own requests in a separate table.
 pub(crate) enum Pending {
     /// The read of a realm's byte count, which is one step in loading the realm.
@@ -314,7 +314,7 @@ pub(crate) enum Pending {
     /// A store request whose answer is passed to this callback.
     Then(Then<Answer>),
     /// A call to another node.
-    Call(Then<Result<Bytes, CallError>>),
+    Call(Then<Result<Bytes, RpcError>>),
     /// An invite code that a worker thread is hashing, to check it for a JOIN.
     Code { realm: RealmIdx, check: CodeAttempt },
 }

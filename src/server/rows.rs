@@ -31,8 +31,8 @@ pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Res
             continue;
         }
         let (sender, answer) = oneshot::channel();
-        let mail = Row::mail(rows, Box::new(move |rows| drop(sender.send(rows))));
-        running.with_relay(|relay| relay.post(shard, mail));
+        let engine_message = Row::engine_message(rows, Box::new(move |rows| drop(sender.send(rows))));
+        running.with_relay(|relay| relay.post(shard, engine_message));
         answers.push(answer);
     }
     for answer in answers {

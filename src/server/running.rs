@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use drover_common::folder::Space;
 use drover_common::process::threads;
 use drover_engine::Directory;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::Reply;
 use drover_engine::weald::bootstrap::Minted;
 use drover_engine::weald::collector::Collected;
@@ -269,9 +269,11 @@ impl Running {
     ) -> anyhow::Result<Mint> {
         let (minted, banner) = self.new_invite(realm, first).await?;
         let minted = minted.with_limits(limits);
-        let mail = |reply| Request::Create(Box::new(minted), reply).mail(realm.clone(), self.config.shards());
+        let engine_message = |reply| {
+            Request::Create(Box::new(minted), reply).engine_message(realm.clone(), self.config.shards())
+        };
 
-        match self.post(TIMEOUT, mail).await? {
+        match self.post(TIMEOUT, engine_message).await? {
             Ok(Some(_)) => Ok(Mint::Minted(banner)),
             Ok(None) => Ok(Mint::Existed),
             Err(_) => match self.store.cause() {
@@ -387,8 +389,8 @@ impl Running {
         realm: &RealmId,
         request: impl FnOnce(Answered<T>) -> Request,
     ) -> Result<T, Refused> {
-        let mail = |reply| request(reply).mail(realm.clone(), self.config.shards());
-        self.post(TIMEOUT, mail)
+        let engine_message = |reply| request(reply).engine_message(realm.clone(), self.config.shards());
+        self.post(TIMEOUT, engine_message)
             .await
             .unwrap_or(Err(Refused::Unavailable))
     }
@@ -407,16 +409,19 @@ impl Running {
         }
     }
 
-    /// Sends a message to a shard, and waits up to `timeout` for the reply. The closure `mail` is given the reply
+    /// Sends a message to a shard, and waits up to `timeout` for the reply. The closure `engine_message` is given the reply
     /// callback, and returns the shard's index and the message.
     pub(super) async fn post<T: Send + 'static>(
         &self,
         timeout: Duration,
-        mail: impl FnOnce(Reply<T>) -> (usize, Mail),
+        engine_message: impl FnOnce(Reply<T>) -> (usize, EngineMessage),
     ) -> anyhow::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        let (shard, mail) = mail(Box::new(move |answer| drop(sender.send(answer))));
-        if self.with_relay(|relay| relay.post(shard, mail)).is_none() {
+        let (shard, engine_message) = engine_message(Box::new(move |answer| drop(sender.send(answer))));
+        if self
+            .with_relay(|relay| relay.post(shard, engine_message))
+            .is_none()
+        {
             anyhow::bail!("the relay is not serving");
         }
         Ok(tokio::time::timeout(timeout, receiver).await??)
@@ -446,14 +451,14 @@ impl Running {
     /// # Errors
     /// When the relay is stopping, or the pass does not end within `PASS_TIMEOUT`.
     pub(crate) async fn collect(&self, listing: bool) -> anyhow::Result<Collected> {
-        self.post(PASS_TIMEOUT, |reply| Mail::collect(listing, reply))
+        self.post(PASS_TIMEOUT, |reply| EngineMessage::collect(listing, reply))
             .await
     }
 
     /// Tells a workspace's shard that some of its wakes (push notifications) were lost, or that the push gateway does
     /// not know one of its devices' handles.
     pub(crate) fn pass_on(&self, notice: ringer::Notice) {
-        let (shard, message) = notice.mail(self.config.shards());
+        let (shard, message) = notice.engine_message(self.config.shards());
         self.with_relay(|relay| relay.post(shard, message));
     }
 

@@ -13,7 +13,7 @@ use crate::protocols::weald::inspect;
 use drover_backends::objects::cause;
 use drover_common::pace::{Pace, Pacer};
 use drover_common::process::threads::needed_task;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Refused, Request, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
@@ -94,7 +94,11 @@ impl Running {
         if self.media.get().is_none() {
             return true;
         }
-        let save = |shard| self.post(timeout, move |reply| (shard, Mail::save_totals(Some(reply))));
+        let save = |shard| {
+            self.post(timeout, move |reply| {
+                (shard, EngineMessage::save_totals(Some(reply)))
+            })
+        };
         let saved = join_all((0..self.config.shards()).map(save)).await;
         saved.iter().all(|saved| matches!(saved, Ok(true)))
     }
@@ -201,7 +205,7 @@ impl Drop for Upkeep {
 async fn save_totals(running: &Running) {
     loop {
         for shard in 0..running.config.shards() {
-            running.with_relay(|relay| relay.post(shard, Mail::save_totals(None)));
+            running.with_relay(|relay| relay.post(shard, EngineMessage::save_totals(None)));
         }
         sleep(SAVE).await;
     }

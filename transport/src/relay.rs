@@ -32,7 +32,7 @@ use crate::shard::turn::{self, Turn};
 use drover_common::process::threads::{self, Thread};
 use drover_common::prometheus::Histogram;
 use drover_common::time::MonoTime;
-use drover_engine::core::{ConnId, Mail, Protocol, RulesFactory};
+use drover_engine::core::{ConnId, EngineMessage, Protocol, RulesFactory};
 use drover_engine::weald::metrics::Metrics as EngineMetrics;
 use drover_engine::weald::{Challenges, Weald};
 use drover_storage::cluster::Host;
@@ -248,14 +248,14 @@ impl Relay {
     }
 
     /// Posts a message to a shard. A number beyond the last shard is ignored.
-    pub fn post(&self, shard: usize, message: Mail) {
+    pub fn post(&self, shard: usize, message: EngineMessage) {
         if let Some(mailbox) = self.shared.mailboxes.get(shard) {
             mailbox.post(ShardEvent::Posted(message));
         }
     }
 
     /// Returns a function with which other threads can call [`Relay::post`]. It does nothing once the relay is gone.
-    pub fn poster(&self) -> impl Fn(usize, Mail) + Clone + Send + Sync + use<> {
+    pub fn poster(&self) -> impl Fn(usize, EngineMessage) + Clone + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move |shard, message| {
             if let Some(shared) = shared.upgrade()

@@ -580,7 +580,7 @@ fn connections_are_ranked_over_several_turns() {
             .relay()
             .connections(&query, move |page| sender.send(page).unwrap());
         let page = pages.recv().unwrap();
-        let slots = page.connections.iter().map(|report| report.id.slot);
+        let slots = page.connections.iter().map(|report| report.id.index);
         (page.total, std::collections::BTreeSet::from_iter(slots))
     };
     assert_eq!(ranked(drover_engine::skald::PROTOCOL), (0, [].into()));

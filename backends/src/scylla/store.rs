@@ -439,7 +439,7 @@ impl Store for Scylla {
         }
 
         let db = self.db.clone();
-        self.queue.look_up_for_stranger(keys, done, move |key| {
+        self.queue.look_up_unauthenticated(keys, done, move |key| {
             let db = db.clone();
             async move { db.control.directory.lookup(&key).await }
         });

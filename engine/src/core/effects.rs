@@ -1,12 +1,12 @@
 //! A shard's output. The transport implements it with sockets and stores; the simulator has its own.
 
 use crate::cause::Cause;
-use crate::core::event::{ConnId, Ticket};
+use crate::core::event::{ConnId, RequestId};
 use crate::core::outbox::{Capacity, Outbound};
 use crate::core::refused::{ConnPhase, RefusedRequest};
 use crate::core::streams::{StreamNumber, TrafficClass};
 use crate::core::wake::Wake;
-use crate::core::{Caller, Destination, Mail, Migration, Request, invariant};
+use crate::core::{Caller, Destination, EngineMessage, Migration, Request, invariant};
 use bytes::Bytes;
 use drover_storage::RealmId;
 use std::any::Any;
@@ -158,12 +158,12 @@ pub trait TenantEffects {
 /// Requests to the store.
 pub trait StoreEffects {
     /// Hands a request to a store. It is answered through [`crate::Shard::stored`], never within the call.
-    fn request(&mut self, ticket: Ticket, request: Request);
+    fn request(&mut self, request_id: RequestId, request: Request);
 
     /// As [`StoreEffects::request`], for a read that serves `realm` but need not name it, such as one of a stream. A database
     /// counts the read against that realm's shares.
-    fn read_for(&mut self, _realm: &RealmId, ticket: Ticket, request: Request) {
-        self.request(ticket, request);
+    fn read_for(&mut self, _realm: &RealmId, request_id: RequestId, request: Request) {
+        self.request(request_id, request);
     }
 }
 
@@ -174,14 +174,14 @@ pub trait ThreadEffects {
     fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>);
 
     /// Posts a message to another shard (or to this one, to be handled in a later turn).
-    fn post(&mut self, shard: usize, message: Mail);
+    fn post(&mut self, shard: usize, message: EngineMessage);
 
     /// Queues push notifications for absent devices, without waiting for their delivery. Called only if push is on.
     fn wake(&mut self, wakes: Vec<Wake>);
 
     /// Runs a check on another thread; answered by [`crate::Event::Offloaded`]. Returns `false` if too many checks are
     /// running.
-    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool;
+    fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool;
 }
 
 /// Work for other nodes. A host without a cluster implements [`SingleNode`] instead.
@@ -192,11 +192,11 @@ pub trait ClusterEffects {
     /// [`Placement`](crate::core::Placement), this node does not serve.
     fn forward(&mut self, conn: ConnId, to: Destination, session: Bytes);
 
-    /// Sends a request to the ticket's protocol on another node. [`super::Rules::replied`] follows exactly once, within
+    /// Sends a request to the request id's protocol on another node. [`super::Rules::on_rpc_reply`] follows exactly once, within
     /// a bounded time and never within this call. A shard's calls for one slot arrive in order, if they arrive.
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes);
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes);
 
-    /// Answers another node's request. It must be called on the shard whose [`super::Rules::called`] got the request.
+    /// Answers another node's request. It must be called on the shard whose [`super::Rules::on_rpc`] got the request.
     fn reply(&mut self, caller: Caller, reply: Bytes);
 }
 
@@ -209,7 +209,7 @@ impl<T: SingleNode> ClusterEffects for T {
         invariant::violated("a single node has forwarded a connection");
     }
 
-    fn call(&mut self, _: Ticket, _: Destination, _: Bytes) {
+    fn rpc(&mut self, _: RequestId, _: Destination, _: Bytes) {
         invariant::violated("a single node has called another");
     }
 

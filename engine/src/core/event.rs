@@ -1,6 +1,6 @@
 //! A shard's input.
 
-use super::{Mail, Migration};
+use super::{EngineMessage, Migration};
 use bytes::{Buf, Bytes};
 use drover_common::time::{MonoTime, WallTime};
 use drover_wire::ws;
@@ -8,9 +8,8 @@ use drover_wire::ws;
 /// Identifies a connection on one shard. Assigned by the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
-    /// The connection's index in the shard's table, which is small and is reused. It has nothing to do with the slots
-    /// of a cluster.
-    pub slot: u32,
+    /// The connection's index in the shard's table, which is small and is reused.
+    pub index: u32,
     /// Distinguishes this connection from earlier ones with the same index.
     pub generation: u32,
 }
@@ -129,7 +128,7 @@ pub enum Flow {
 
 /// Tells a shard which of its requests an answer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ticket(pub u64);
+pub struct RequestId(pub u64);
 
 /// An event for a shard. Inbound messages are not events: they go to [`crate::Shard::message`], which returns a `Flow`.
 pub enum Event {
@@ -175,13 +174,13 @@ pub enum Event {
     },
     /// An offloaded computation is done ([`offload`](crate::core::effects::ThreadEffects::offload)).
     Offloaded {
-        /// The computation's ticket.
-        ticket: Ticket,
+        /// The computation's request id.
+        request_id: RequestId,
         /// Whether the invite code matched its hash.
         matches: bool,
     },
-    /// Mail from a shard or another thread.
-    Posted(Mail),
+    /// Engine message from a shard or another thread.
+    Posted(EngineMessage),
     /// Time has passed: [`crate::Shard::next_wake`] is reached.
     Tick,
     /// There is time for one step of computing an expensive answer, such as that to a RECON

@@ -26,7 +26,7 @@ pub struct Caller(pub u64);
 
 /// Why a request to another node got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallError {
+pub enum RpcError {
     /// No protocol has seen the call, and none will.
     NotDelivered,
     /// The call may have had its effect.

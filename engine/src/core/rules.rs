@@ -4,8 +4,8 @@ use super::Effects;
 use crate::cause::Cause;
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Flow, Inbound, LockReply, Mail, Migration, Now,
-    Opening, Placement, Protocol, Ticket,
+    Answer, Caller, CloseHow, CloseReason, ConnId, EngineMessage, Flow, Inbound, LockReply, Migration, Now,
+    Opening, Placement, Protocol, RequestId, RpcError,
 };
 use bytes::Bytes;
 use drover_common::time::MonoTime;
@@ -18,7 +18,7 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 
 /// One protocol's state on one shard. It does no I/O and reads no clock.
 ///
-/// A protocol is called only for its own connections, tickets and mail. An event may name a connection that has already
+/// A protocol is called only for its own connections, request ids and engine message. An event may name a connection that has already
 /// closed or moved; [`crate::core::Connections`] then finds no session.
 ///
 /// A new protocol needs only the seven methods without a default. The others are grouped by the feature that needs them.
@@ -27,7 +27,7 @@ pub trait Rules: Send {
     // Every protocol needs these.
     // ---------------------------
 
-    /// This protocol's id, by which the shard routes connections, mail and the answers to requests to it.
+    /// This protocol's id, by which the shard routes connections, engine message and the answers to requests to it.
     fn protocol(&self) -> Protocol;
 
     /// A front end has finished its handshake.
@@ -40,7 +40,7 @@ pub trait Rules: Send {
     fn closed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects);
 
     /// The answer to [`request`](crate::core::effects::StoreEffects::request).
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects);
+    fn stored(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut dyn Effects);
 
     /// The relay shuts down: finish what is in flight and close every connection.
     fn drain(&mut self, now: Now, fx: &mut dyn Effects);
@@ -71,7 +71,7 @@ pub trait Rules: Send {
     fn work(&mut self, now: Now, fx: &mut dyn Effects) {}
 
     /// The answer to [`offload`](crate::core::effects::ThreadEffects::offload): whether the check has passed.
-    fn offloaded(&mut self, now: Now, ticket: Ticket, has_passed: bool, fx: &mut dyn Effects) {}
+    fn offloaded(&mut self, now: Now, request_id: RequestId, has_passed: bool, fx: &mut dyn Effects) {}
 
     // Further events of a connection. The defaults suit a protocol that ignores them.
     // -------------------------------------------------------------------------------
@@ -136,8 +136,8 @@ pub trait Rules: Send {
     /// A connection has moved here after [`migrate`](crate::core::effects::ThreadEffects::migrate).
     fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
 
-    /// Mail from a shard or from another thread.
-    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {}
+    /// Engine message from a shard or from another thread.
+    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {}
 
     // Only for a protocol whose realms the operator can list, restore or import while the relay runs.
     // -----------------------------------------------------------------------------------------------
@@ -202,13 +202,20 @@ pub trait Rules: Send {
         );
     }
 
-    /// An RPC from another node ([`call`](crate::core::effects::ClusterEffects::call)), to be answered once with [`reply`](crate::core::effects::ClusterEffects::reply). One for a slot
+    /// An RPC from another node ([`rpc`](crate::core::effects::ClusterEffects::rpc)), to be answered once with [`reply`](crate::core::effects::ClusterEffects::reply). One for a slot
     /// arrives only while that is served here. `request` may be malformed.
-    fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
+    fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         fx.reply(caller, Bytes::new());
     }
 
-    /// The outcome of [`call`](crate::core::effects::ClusterEffects::call). An empty reply means that the other node could not decode the request, or does
+    /// The outcome of [`rpc`](crate::core::effects::ClusterEffects::rpc). An empty reply means that the other node could not decode the request, or does
     /// not handle it.
-    fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {}
+    fn on_rpc_reply(
+        &mut self,
+        now: Now,
+        request_id: RequestId,
+        reply: Result<Bytes, RpcError>,
+        fx: &mut dyn Effects,
+    ) {
+    }
 }

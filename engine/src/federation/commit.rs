@@ -67,7 +67,7 @@ impl Hub {
         }
 
         if let Some(part) = self.journal.submit(generation) {
-            self.tickets
+            self.pending_requests
                 .request(Purpose::Commit, Request::Append(vec![part]), fx);
         }
     }

@@ -231,7 +231,7 @@ impl Hub {
             seqs,
             bytes_max: READ_BYTES_MAX,
         };
-        self.tickets.request(purpose, request, fx);
+        self.pending_requests.request(purpose, request, fx);
     }
 
     /// Takes the answer to [`Self::fetch`]. `first` is the position of the entry that delivery waits for, which is dropped

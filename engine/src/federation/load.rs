@@ -61,7 +61,7 @@ impl Hub {
             Step::Log { from, .. } => read(ROUTING_LOG, from),
             Step::Journal { from, .. } => read(JOURNAL, from),
         };
-        self.tickets.request(Purpose::Load(step), request, fx);
+        self.pending_requests.request(Purpose::Load(step), request, fx);
     }
 
     pub(super) fn loaded(&mut self, now: Now, step: Step, answer: Answer, fx: &mut dyn Effects) {

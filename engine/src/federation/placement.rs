@@ -102,7 +102,9 @@ impl Hub {
     /// Once a stopping hub has no connection and no store request left, frees its memory. If this node owns the hub's
     /// slot, the next sweep loads the hub again, under the slot's current generation (the fencing token for writes).
     pub(super) fn finish_stopping(&mut self) {
-        if self.phase != Phase::Unloaded || !self.tickets.is_empty() || self.sessions.iter().next().is_some()
+        if self.phase != Phase::Unloaded
+            || !self.pending_requests.is_empty()
+            || self.sessions.iter().next().is_some()
         {
             return;
         }

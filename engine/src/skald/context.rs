@@ -13,7 +13,8 @@ use crate::core::disk_budget::{DiskBudget, Reservation};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
 use crate::core::{
-    Batched, ConnId, Connections, Effects, Now, Placement, Request, Tickets, Timers, Track, Tracks,
+    Batched, CommitPipelines, ConnId, Connections, Effects, Now, PendingRequests, PipelineId, Placement,
+    Request, Timers,
 };
 use drover_common::time::MonoTime;
 use drover_storage::RealmId;
@@ -35,9 +36,9 @@ pub(super) struct Common {
     pub(super) shards: usize,
     pub(super) random: blake3::OutputReader,
     pub(super) sessions: Connections<Session>,
-    pub(super) tickets: Tickets<Pending>,
+    pub(super) pending_requests: PendingRequests<Pending>,
     pub(super) timers: Timers<Timer>,
-    pub(super) commits: Tracks<NamespaceIdx, Batch>,
+    pub(super) commits: CommitPipelines<NamespaceIdx, Batch>,
     /// Members whose queues changed in this turn.
     pub(super) dirty: Vec<(NamespaceIdx, PublicKey)>,
     /// The pipe ends that wait for their peer, keyed by the `connection_id` that both ends name in their hello.
@@ -60,19 +61,19 @@ pub(super) struct Common {
 }
 
 impl Common {
-    /// The track that a namespace's writes take.
-    pub(super) fn track(&self, index: NamespaceIdx) -> Track<NamespaceIdx> {
-        Track::of(index, &self.placement)
+    /// The pipeline that a namespace's writes take.
+    pub(super) fn pipeline(&self, index: NamespaceIdx) -> PipelineId<NamespaceIdx> {
+        PipelineId::of(index, &self.placement)
     }
 
-    /// The number of the last batch that has ended on a namespace's track.
+    /// The number of the last batch that has ended on a namespace's pipeline.
     pub(super) fn done(&self, index: NamespaceIdx) -> u64 {
-        self.commits.done(self.track(index))
+        self.commits.done(self.pipeline(index))
     }
 
-    /// The open batch on a namespace's track.
+    /// The open batch on a namespace's pipeline.
     pub(super) fn open_batch(&mut self, index: NamespaceIdx) -> &mut Batch {
-        self.commits.open(self.track(index))
+        self.commits.open(self.pipeline(index))
     }
 }
 
@@ -101,7 +102,7 @@ impl Batched for Batch {
 pub(super) enum Pending {
     Load(Box<Loading>),
     Commit(NamespaceIdx, Vec<Change>, Outcome),
-    Append(Track<NamespaceIdx>, Vec<NamespaceIdx>),
+    Append(PipelineId<NamespaceIdx>, Vec<NamespaceIdx>),
     Read(NamespaceIdx, PublicKey, QueueKey, Vec<u64>),
     List,
     RemoteSweep,
@@ -125,13 +126,13 @@ pub(super) struct Context<'a> {
 
 impl Context<'_> {
     pub(super) fn ask(&mut self, purpose: Pending, request: Request) {
-        self.shard.tickets.request(purpose, request, self.fx);
+        self.shard.pending_requests.request(purpose, request, self.fx);
     }
 
     /// As [`Self::ask`], for a read of one of the queues of the namespace whose realm this is.
     pub(super) fn read_for(&mut self, realm: &RealmId, purpose: Pending, request: Request) {
-        let ticket = self.shard.tickets.issue(purpose);
-        self.fx.read_for(realm, ticket, request);
+        let request_id = self.shard.pending_requests.issue(purpose);
+        self.fx.read_for(realm, request_id, request);
     }
 
     pub(super) fn random(&mut self) -> [u8; 32] {

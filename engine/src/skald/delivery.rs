@@ -52,13 +52,13 @@ impl Namespace {
         // The horizon tells which stored messages are durable, and which have expired.
         let horizon = cx.horizon(self.index);
         let shard = &mut *cx.shard;
-        let track = shard.track(self.index);
+        let pipeline = shard.pipeline(self.index);
         // The caller has checked that `conn` is a member's connection.
         let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::connection) else {
             return Ok(());
         };
         let queue = &mut recipient.queue;
-        let batch = shard.commits.open_number(track);
+        let batch = shard.commits.open_number(pipeline);
         let is_online = recipient.conn.is_some();
 
         if message.live {
@@ -86,7 +86,7 @@ impl Namespace {
 
             if let Some(budget) = &shard.disk_budget {
                 let bytes = message.encoded_len();
-                let fits = shard.commits.open(track).disk.add(budget, bytes)
+                let fits = shard.commits.open(pipeline).disk.add(budget, bytes)
                     || (is_online && budget.overdraw(bytes, queue.stored().bytes));
                 if !fits {
                     cx.log_limit("skald_disk_share", FIXED);
@@ -94,8 +94,8 @@ impl Namespace {
                 }
             }
 
-            let has_used_its_share = shard.commits.has_used_its_share(track, ALL_BATCHES_BYTES_MAX);
-            let open = shard.commits.charge(track, message.encoded_len());
+            let has_used_its_share = shard.commits.has_used_its_share(pipeline, ALL_BATCHES_BYTES_MAX);
+            let open = shard.commits.charge(pipeline, message.encoded_len());
             let is_senders_first_in_batch = std::mem::replace(&mut sender.batch, batch) != batch;
             if is_senders_first_in_batch {
                 open.waiters.push(conn);
@@ -311,7 +311,7 @@ impl Namespace {
 
     /// The namespace's part of the open batch, which is added if there is none yet.
     fn part<'a>(&mut self, cx: &'a mut Context) -> &'a mut Part {
-        self.batch = cx.shard.commits.open_number(cx.shard.track(self.index));
+        self.batch = cx.shard.commits.open_number(cx.shard.pipeline(self.index));
         let part = cx.shard.open_batch(self.index).parts.entry(self.index);
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }

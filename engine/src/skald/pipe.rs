@@ -9,7 +9,7 @@ use super::session::{End, Stage};
 use super::{PROTOCOL, Posted};
 use crate::core::budget::TokenBucket;
 use crate::core::outbox::{self, Outbound};
-use crate::core::{Cause, CloseHow, ConnId, Inbound, Mail};
+use crate::core::{Cause, CloseHow, ConnId, EngineMessage, Inbound};
 use drover_common::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::Code;
@@ -61,9 +61,10 @@ impl Namespace {
             match peer {
                 // A mismatch closes both ends. The waiting one may be listed in another namespace, which `self` cannot
                 // update, so the shard posts itself a message to close it.
-                Some(peer) => cx
-                    .fx
-                    .post(cx.shard.index, Mail::new(PROTOCOL, Posted::PipeMismatch(peer))),
+                Some(peer) => cx.fx.post(
+                    cx.shard.index,
+                    EngineMessage::new(PROTOCOL, Posted::PipeMismatch(peer)),
+                ),
                 None => cx.log_limit("pipes", "DROVER_SKALD_PIPE_MAX_PER_NS"),
             }
             return;
@@ -93,7 +94,7 @@ impl Namespace {
             for shard in (0..cx.shard.shards).filter(|shard| *shard != from) {
                 cx.fx.post(
                     shard,
-                    Mail::new(
+                    EngineMessage::new(
                         PROTOCOL,
                         Posted::PipeWaiting {
                             id: hello.connection_id,

@@ -10,8 +10,8 @@ use super::remote::{self, Call};
 use super::session::{End, Session, Stage};
 use super::{PROTOCOL, Posted, sweep};
 use crate::core::{
-    Answer, Caller, Cause, CloseHow, ConnId, Destination, Flow, Inbound, Mail, Migration, Realms, Request,
-    Track, codec, shard_of,
+    Answer, Caller, Cause, CloseHow, ConnId, Destination, EngineMessage, Flow, Inbound, Migration,
+    PipelineId, Realms, Request, codec, shard_of,
 };
 use drover_common::time::MonoTime;
 use drover_storage::StoreError;
@@ -277,14 +277,14 @@ impl Router<'_> {
             // paused through a migration only if it was paused beforehand, which happens when `message` returns
             // `Flow::Pause`. So the shard posts itself a message, and moves the connection in a later turn.
             let migrate = Posted::Migrate(conn, owner, Box::new(admission));
-            cx.fx.post(cx.shard.index, Mail::new(PROTOCOL, migrate));
+            cx.fx.post(cx.shard.index, EngineMessage::new(PROTOCOL, migrate));
         } else {
             self.submit(admission.namespace, Job::Command(conn, admission.command));
         }
     }
 
     /// Handles a request of another node.
-    pub(super) fn called(&mut self, caller: Caller, call: Call) {
+    pub(super) fn on_rpc(&mut self, caller: Caller, call: Call) {
         match call {
             Call::Sweep(id) => self.submit(NamespaceId(*id), Job::Sweep(Some(caller))),
             Call::ForgetToken {
@@ -314,9 +314,9 @@ impl Router<'_> {
             device: device.0.into(),
             token,
         };
-        let ticket = cx.shard.tickets.issue(Pending::RemoteForgetToken);
+        let request_id = cx.shard.pending_requests.issue(Pending::RemoteForgetToken);
         cx.fx
-            .call(ticket, Destination::owner(&realm), codec::encode(&call));
+            .rpc(request_id, Destination::owner(&realm), codec::encode(&call));
     }
 
     pub(super) fn stored(&mut self, pending: Pending, answer: Answer) {
@@ -338,18 +338,18 @@ impl Router<'_> {
                     namespace.read(&key, queue, &requested, result, cx)
                 });
             }
-            (Pending::Append(track, indexes), Answer::Append(results)) => {
-                self.appended(track, &indexes, &results)
+            (Pending::Append(pipeline, indexes), Answer::Append(results)) => {
+                self.appended(pipeline, &indexes, &results)
             }
             (Pending::List, Answer::Partitions(page)) => sweep::listed(page, &mut self.cx),
             _ => unreachable!("an answer has the shape of its request"),
         }
     }
 
-    /// Finishes a track's batch in flight. `results` has the outcome for each namespace in `indexes`.
+    /// Finishes a pipeline's batch in flight. `results` has the outcome for each namespace in `indexes`.
     fn appended(
         &mut self,
-        track: Track<NamespaceIdx>,
+        pipeline: PipelineId<NamespaceIdx>,
         indexes: &[NamespaceIdx],
         results: &[Result<(), StoreError>],
     ) {
@@ -359,7 +359,7 @@ impl Router<'_> {
             self.with(index, Namespace::fail);
         }
 
-        let Some(batch) = self.cx.shard.commits.finish(track) else {
+        let Some(batch) = self.cx.shard.commits.finish(pipeline) else {
             return;
         };
         self.with_members(batch.recipients, Namespace::deliver);
@@ -395,7 +395,7 @@ impl Router<'_> {
                     self.posted(Posted::PipeMismatch(waiting));
                     self.cx
                         .fx
-                        .post(shard, Mail::new(PROTOCOL, Posted::PipeMismatch(conn)));
+                        .post(shard, EngineMessage::new(PROTOCOL, Posted::PipeMismatch(conn)));
                 }
             }
             Posted::PipeMismatch(conn) => {
@@ -473,16 +473,16 @@ impl Router<'_> {
 
         let now = self.cx.now.mono;
         let is_due = |batch: &Batch| batch.due_at.is_some_and(|due_at| due_at <= now);
-        for track in self.cx.shard.commits.due(is_due) {
-            let Some(batch) = self.cx.shard.commits.submit(track) else {
+        for pipeline in self.cx.shard.commits.due(is_due) {
+            let Some(batch) = self.cx.shard.commits.submit(pipeline) else {
                 continue;
             };
             let (indexes, parts): (Vec<_>, _) = std::mem::take(&mut batch.parts).into_iter().unzip();
             if indexes.is_empty() {
-                self.appended(track, &[], &[]);
+                self.appended(pipeline, &[], &[]);
             } else {
                 self.cx
-                    .ask(Pending::Append(track, indexes), Request::Append(parts));
+                    .ask(Pending::Append(pipeline, indexes), Request::Append(parts));
             }
         }
     }

@@ -4,7 +4,7 @@ use super::context::{Context, NamespaceIdx, Timer};
 use super::pipe::PipeEnd;
 use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Replies, Track};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, PipelineId, Replies};
 use drover_common::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
@@ -262,7 +262,7 @@ impl Context<'_> {
         let durable = self
             .shard
             .commits
-            .done(Track::of(connection.index, &self.shard.placement));
+            .done(PipelineId::of(connection.index, &self.shard.placement));
 
         loop {
             let Some(reply) = connection.replies.due(durable).next().cloned() else {

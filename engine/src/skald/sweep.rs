@@ -1,5 +1,5 @@
 //! The periodic visit to every stored namespace that frees the storage of expired data. The [`Lister`] lists the
-//! namespaces a page at a time, and mails each shard those that it owns (its *share*). The shard visits them one at a
+//! namespaces a page at a time, and engine messages each shard those that it owns (its *share*). The shard visits them one at a
 //! time.
 
 use super::context::{Context, Pending};
@@ -7,7 +7,7 @@ use super::records::{REALM_PREFIX, namespace_of, realm_of};
 use super::remote::{self, Call};
 use super::{PROTOCOL, Posted};
 use crate::core::lister::{LISTER, Lister};
-use crate::core::{Caller, Destination, Mail, Request, codec, shard_of};
+use crate::core::{Caller, Destination, EngineMessage, Request, codec, shard_of};
 use drover_common::time::MonoTime;
 use drover_storage::cluster::Owner;
 use drover_storage::{Partition, StoreError};
@@ -17,7 +17,7 @@ const PAGE: usize = 256;
 
 pub(super) struct Sweep {
     pub(super) lister: Lister<NamespaceId, Partition>,
-    /// The namespaces that this shard was mailed for the sweep, and has yet to visit. `None` once it has reported to
+    /// The namespaces that this shard was posted for the sweep, and has yet to visit. `None` once it has reported to
     /// the listing shard that it is done.
     pub(super) unvisited: Option<Vec<NamespaceId>>,
     /// Whether a visit to a namespace that was taken from `unvisited` is in progress.
@@ -57,9 +57,9 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
         cx.ask(Pending::List, request);
     }
     while let Some(id) = cx.shard.sweep.lister.next_call() {
-        let ticket = cx.shard.tickets.issue(Pending::RemoteSweep);
+        let request_id = cx.shard.pending_requests.issue(Pending::RemoteSweep);
         let request = codec::encode(&Call::Sweep(id.0.into()));
-        cx.fx.call(ticket, Destination::owner(&realm_of(&id)), request);
+        cx.fx.rpc(request_id, Destination::owner(&realm_of(&id)), request);
     }
 
     let sweep = &mut cx.shard.sweep;
@@ -70,7 +70,7 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
     sweep.busy = next.is_some();
     if next.is_none() {
         sweep.unvisited = None;
-        cx.fx.post(LISTER, Mail::new(PROTOCOL, Posted::Swept));
+        cx.fx.post(LISTER, EngineMessage::new(PROTOCOL, Posted::Swept));
     }
     next
 }
@@ -94,17 +94,18 @@ pub(super) fn listed(page: Result<Vec<Partition>, StoreError>, cx: &mut Context)
         names.extend(namespace_of(realm));
     }
 
-    let mut mailed = 0;
+    let mut posted_to = 0;
     for (shard, share) in shares.into_iter().enumerate() {
         if !share.is_empty() {
-            mailed += 1;
-            cx.fx.post(shard, Mail::new(PROTOCOL, Posted::Sweep(share)));
+            posted_to += 1;
+            cx.fx
+                .post(shard, EngineMessage::new(PROTOCOL, Posted::Sweep(share)));
         }
     }
 
     // Only a full page can be followed by another.
     let after = page.get(PAGE - 1).cloned();
-    cx.shard.sweep.lister.listed(cx.now, after, mailed, remote);
+    cx.shard.sweep.lister.listed(cx.now, after, posted_to, remote);
 }
 
 /// Reports that the sweep's visit to a namespace has ended or was refused. If another node asked for the visit,

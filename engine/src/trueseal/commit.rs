@@ -1,5 +1,5 @@
 //! Group commit. A batch has one part per inbox; each part succeeds or fails alone. On a database each
-//! inbox has batches of its own ([`Track`]).
+//! inbox has batches of its own ([`PipelineId`]).
 //!
 //! The blobs of a failed part are deleted like acknowledged ones, and a failed deletion is retried. The store therefore
 //! comes to match the index in memory even after an unknown outcome, and no inbox needs reloading. On a store that a
@@ -11,7 +11,7 @@ use super::inbox::Inbox;
 use super::index::stream;
 use super::push::{Origin, RefusedPush};
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, Effects, Now, Placement, Request, Track, Tracks};
+use crate::core::{Cause, CommitPipelines, Effects, Now, PipelineId, Placement, Request};
 use drover_storage::log::Record;
 use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, StoreError};
@@ -71,14 +71,14 @@ impl Change {
 
 /// Puts the inbox, and with it its pending deletions, in the open batch.
 pub(super) fn change<'a>(
-    commits: &'a mut Tracks<Key, Vec<Change>>,
+    commits: &'a mut CommitPipelines<Key, Vec<Change>>,
     placement: &Placement,
     key: Key,
     inbox: &mut Inbox,
 ) -> &'a mut Change {
-    let track = Track::of(key, placement);
-    let open_number = commits.open_number(track);
-    let open = commits.open(track);
+    let pipeline = PipelineId::of(key, placement);
+    let open_number = commits.open_number(pipeline);
+    let open = commits.open(pipeline);
 
     let is_in_batch = inbox.batch == open_number
         && open
@@ -104,15 +104,15 @@ impl TrueSeal {
         self.commits.ready().next().is_some()
     }
 
-    /// Submits each open batch, unless it is empty or its track has another in flight.
+    /// Submits each open batch, unless it is empty or its pipeline has another in flight.
     pub(super) fn commit(&mut self, fx: &mut dyn Effects) {
-        for track in self.commits.due(|_| true) {
-            self.submit(track, fx);
+        for pipeline in self.commits.due(|_| true) {
+            self.submit(pipeline, fx);
         }
     }
 
-    fn submit(&mut self, track: Track<Key>, fx: &mut dyn Effects) {
-        let open = self.commits.open(track);
+    fn submit(&mut self, pipeline: PipelineId<Key>, fx: &mut dyn Effects) {
+        let open = self.commits.open(pipeline);
 
         // A change is rejected, and removed from the batch, if its inbox is no longer loaded or no longer this node's.
         let mut parts = Vec::with_capacity(open.len());
@@ -138,15 +138,20 @@ impl TrueSeal {
         }
 
         if !parts.is_empty() {
-            self.commits.submit(track);
-            self.tickets
-                .request(Pending::Commit(track), Request::Append(parts), fx);
+            self.commits.submit(pipeline);
+            self.pending_requests
+                .request(Pending::Commit(pipeline), Request::Append(parts), fx);
         }
     }
 
-    /// Takes the store's answer to a track's batch in flight, which has one outcome for each change.
-    pub(super) fn committed(&mut self, now: Now, track: Track<Key>, outcomes: Vec<Result<(), StoreError>>) {
-        for (change, outcome) in self.commits.finish(track).into_iter().flatten().zip(outcomes) {
+    /// Takes the store's answer to a pipeline's batch in flight, which has one outcome for each change.
+    pub(super) fn committed(
+        &mut self,
+        now: Now,
+        pipeline: PipelineId<Key>,
+        outcomes: Vec<Result<(), StoreError>>,
+    ) {
+        for (change, outcome) in self.commits.finish(pipeline).into_iter().flatten().zip(outcomes) {
             let Some(inbox) = self
                 .inboxes
                 .get_mut(&change.key)

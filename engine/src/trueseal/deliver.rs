@@ -6,7 +6,7 @@ use super::inbox::{Inbox, Waiter};
 use super::index::stream;
 use super::session::FrameBatch;
 use super::{Pending, TrueSeal};
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, PendingRequests, Request};
 use drover_storage::StoreError;
 use drover_storage::cluster::Slot;
 use drover_storage::log::Record;
@@ -73,7 +73,7 @@ impl Receiver {
         &mut self,
         conn: ConnId,
         inbox: &Inbox,
-        tickets: &mut Tickets<Pending>,
+        pending_requests: &mut PendingRequests<Pending>,
         fx: &mut dyn Effects,
     ) {
         if let Some(from) = self.next_to_read(inbox) {
@@ -84,7 +84,7 @@ impl Receiver {
                 records_max: PAGE_BLOBS,
                 bytes_max: PAGE_BYTES,
             };
-            tickets.request(Pending::Page(conn, from..=inbox.durable), read, fx);
+            pending_requests.request(Pending::Page(conn, from..=inbox.durable), read, fx);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::index::stream;
 use super::placement::realm_of;
 use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request, Track};
+use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, PipelineId, Request};
 use drover_common::time::MonoTime;
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
@@ -30,7 +30,7 @@ impl TrueSeal {
                 debug_assert!(generation.is_some(), "an inbox of another node is loaded");
                 request = Request::Take(realm, stream(key), generation.unwrap_or(Generation::FIRST));
             }
-            self.tickets.request(Pending::Load(key), request, fx);
+            self.pending_requests.request(Pending::Load(key), request, fx);
             Inbox::loading(slot)
         })
     }
@@ -68,7 +68,7 @@ impl TrueSeal {
     }
 
     fn read_index(&mut self, key: Key, from: u64, fx: &mut dyn Effects) {
-        self.tickets.request(
+        self.pending_requests.request(
             Pending::Load(key),
             Request::Index {
                 stream: stream(key),
@@ -189,7 +189,7 @@ impl TrueSeal {
             return;
         }
         let until = inbox.needed_until();
-        if until <= now.mono && inbox.batch <= self.commits.done(Track::of(key, &self.placement)) {
+        if until <= now.mono && inbox.batch <= self.commits.done(PipelineId::of(key, &self.placement)) {
             self.inboxes.remove(&key);
         } else {
             self.timers.arm(

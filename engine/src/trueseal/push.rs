@@ -51,14 +51,14 @@ pub(super) struct Push {
     pub(super) envelope: Bytes,
 }
 
-/// TrueSeal's only type of mail: what one shard sends another at the end of a turn, or else new settings.
+/// TrueSeal's only type of engine message: what one shard sends another at the end of a turn, or else new settings.
 #[derive(Default)]
 pub(super) struct Transfer {
     pub(super) pushes: Vec<Push>,
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
     /// New settings. [`super::reconfigure`] sends them in this type because a
-    /// shard opens no other mail. Mail from another shard has none, so `is_empty` ignores them.
+    /// shard opens no other engine message. Engine message from another shard has none, so `is_empty` ignores them.
     pub(super) settings: Option<std::sync::Arc<super::Config>>,
 }
 

@@ -129,10 +129,10 @@ impl TrueSeal {
         const WHAT: &str = "an answer of another shape than its request";
         let error = StoreError::Unknown;
         match pending {
-            Some(Pending::Commit(track)) => {
+            Some(Pending::Commit(pipeline)) => {
                 let keys: Vec<_> = self
                     .commits
-                    .in_flight(track)
+                    .in_flight(pipeline)
                     .into_iter()
                     .flatten()
                     .map(|change| change.key)
@@ -140,14 +140,14 @@ impl TrueSeal {
                 for key in &keys {
                     self.drop_inbox(*key, WHAT);
                 }
-                self.committed(now, track, vec![Err(error); keys.len()]);
+                self.committed(now, pipeline, vec![Err(error); keys.len()]);
                 // `drop_inbox` has reported the broken invariant already, so the report below is skipped.
                 return;
             }
             Some(Pending::Load(key)) => self.head_loaded(now, key, Err(error), fx),
             Some(Pending::Page(conn, seqs)) => self.page_read(now, conn, seqs, Err(error), fx),
             Some(Pending::Sweep) => self.sweep_listed(now, Err(error)),
-            // The store is never given these tickets, so there is no store request to fail.
+            // The store is never given these request ids, so there is no store request to fail.
             Some(Pending::RemotePush(..) | Pending::RemoteSweep) | None => {}
         }
         self.recovery.report(WHAT);
@@ -183,10 +183,13 @@ impl TrueSeal {
     /// The inboxes that have a change or a load under way.
     fn in_use(&self) -> BTreeSet<Key> {
         let changes = self.commits.batches().flatten();
-        let loads = self.tickets.values().filter_map(|pending| match pending {
-            Pending::Load(key) => Some(*key),
-            _ => None,
-        });
+        let loads = self
+            .pending_requests
+            .values()
+            .filter_map(|pending| match pending {
+                Pending::Load(key) => Some(*key),
+                _ => None,
+            });
         changes.map(|change| change.key).chain(loads).collect()
     }
 

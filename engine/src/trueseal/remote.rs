@@ -3,7 +3,7 @@
 use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
 use super::session::{SHARD_UNANSWERED_BYTES_MAX, Session};
 use super::{Pending, TrueSeal, placement};
-use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
+use crate::core::{Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, RpcError, codec, outbox};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{Key, Reason, Variant};
@@ -57,10 +57,10 @@ pub(super) fn reply(outcome: Outcome) -> Bytes {
 }
 
 /// Turns another node's reply into what the pusher is told. [`Reason::UNAVAILABLE`] promises that the blob is not stored.
-pub(super) fn outcome(reply: Result<Bytes, CallError>) -> Outcome {
+pub(super) fn outcome(reply: Result<Bytes, RpcError>) -> Outcome {
     match reply {
-        Err(CallError::NotDelivered) => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
-        Err(CallError::Unknown) => Err(RefusedPush::new(Reason::INTERNAL, Cause::OwnerUnreachable)),
+        Err(RpcError::NotDelivered) => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
+        Err(RpcError::Unknown) => Err(RefusedPush::new(Reason::INTERNAL, Cause::OwnerUnreachable)),
         Ok(reply) if reply.is_empty() => Err(RefusedPush::new(Reason::UNAVAILABLE, Cause::OwnerUnreachable)),
         Ok(reply) => match codec::decode(&reply, FIELDS_BYTES_MAX) {
             Some(Reply::Done) => Ok(()),
@@ -94,15 +94,17 @@ impl TrueSeal {
             envelope: push.envelope[..].into(),
         });
         self.remote_pushes.add(slot);
-        let ticket = self.tickets.issue(Pending::RemotePush(push.origin, slot));
-        fx.call(ticket, placement::destination(push.recipient, slot), request);
+        let request_id = self
+            .pending_requests
+            .issue(Pending::RemotePush(push.origin, slot));
+        fx.rpc(request_id, placement::destination(push.recipient, slot), request);
     }
 
     pub(super) fn call_sweep(&mut self, key: Key, fx: &mut dyn Effects) {
-        let ticket = self.tickets.issue(Pending::RemoteSweep);
+        let request_id = self.pending_requests.issue(Pending::RemoteSweep);
         let request = Call::Sweep(key.0.into());
-        fx.call(
-            ticket,
+        fx.rpc(
+            request_id,
             placement::destination(key, placement::slot_of(key)),
             codec::encode(&request),
         );

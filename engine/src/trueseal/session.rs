@@ -418,7 +418,7 @@ impl TrueSeal {
             }
             // The next page is read ahead, and a later flush sends it.
             if !is_loading && may_deliver {
-                receiver.read_page(conn, inbox, &mut self.tickets, fx);
+                receiver.read_page(conn, inbox, &mut self.pending_requests, fx);
             }
         }
 

@@ -1,5 +1,5 @@
 //! The sweep loads each stored inbox in turn, which deletes its expired blobs. The [`Lister`] lists the inboxes a page
-//! at a time, and mails each shard those that it owns (its *share*). The shard visits them a few at a time.
+//! at a time, and engine messages each shard those that it owns (its *share*). The shard visits them a few at a time.
 
 use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
@@ -59,7 +59,7 @@ impl TrueSeal {
                 after,
                 max: LIST_PAGE,
             };
-            self.tickets.request(Pending::Sweep, request, fx);
+            self.pending_requests.request(Pending::Sweep, request, fx);
         }
         while let Some(key) = self.sweep.lister.next_call() {
             self.call_sweep(key, fx);
@@ -85,18 +85,18 @@ impl TrueSeal {
             }
         }
 
-        // The lister waits for a `SweepNote::Done` from each shard that is mailed a share.
-        let mut shards_mailed = 0;
-        for (mail, share) in self.outgoing.iter_mut().zip(shares) {
+        // The lister waits for a `SweepNote::Done` from each shard that is posted a share.
+        let mut shards_told = 0;
+        for (engine_message, share) in self.outgoing.iter_mut().zip(shares) {
             if !share.is_empty() {
-                shards_mailed += 1;
-                mail.sweep.push(SweepNote::Share(share));
+                shards_told += 1;
+                engine_message.sweep.push(SweepNote::Share(share));
             }
         }
 
         // Only a full page can be followed by another.
         let after = page.get(LIST_PAGE - 1).map(|last| last.stream);
-        self.sweep.lister.listed(now, after, shards_mailed, remote);
+        self.sweep.lister.listed(now, after, shards_told, remote);
     }
 
     pub(super) fn sweep_note(&mut self, now: Now, note: SweepNote, fx: &mut dyn Effects) {

@@ -15,7 +15,7 @@ use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{Flow, Peer};
 use crate::core::outbox::Outbound;
-use crate::core::{Cause, ConnId, Replies, Ticket, Track};
+use crate::core::{Cause, ConnId, PipelineId, Replies, RequestId};
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits;
 use crate::weald::limits::ANSWERS_WAITING_MAX;
@@ -458,8 +458,8 @@ pub(crate) struct Session {
     pub(crate) awaited_frame: FrameTag,
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
-    /// The track whose batches `replies` wait for. Unlike `realm`, it stays when the session ends, as those replies do.
-    pub(crate) track: Track<RealmIdx>,
+    /// The pipeline whose batches `replies` wait for. Unlike `realm`, it stays when the session ends, as those replies do.
+    pub(crate) pipeline: PipelineId<RealmIdx>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
     pub(crate) listed_in: u64,
     /// When the connection was opened. This and the following times are on the monotonic clock.
@@ -514,7 +514,7 @@ impl Session {
             closing: None,
             awaited_frame: FrameTag::UNKNOWN,
             awaited_realm: None,
-            track: Track::Common,
+            pipeline: PipelineId::Common,
             listed_in: NO_BATCH,
             opened_at: mono,
             active_at: mono,
@@ -574,7 +574,7 @@ pub(crate) struct FetchedPackages {
 pub(crate) struct ReadAhead {
     /// The object store's copy job that the connection's unanswered BLOB request waits for, if any. If another frame
     /// arrives first, the request is refused so that it does not delay that frame, and the job's result is ignored.
-    pub(crate) copy: Option<Ticket>,
+    pub(crate) copy: Option<RequestId>,
     /// The frames that arrived while the connection's BLOB request was unanswered, and are served once it has been
     /// answered. `held_bytes` is their total length.
     pub(crate) held: VecDeque<Bytes>,

@@ -13,7 +13,7 @@ pub(crate) mod origin;
 pub(crate) mod store_queue;
 
 use crate::core::outbox::Outbound;
-use crate::core::{Answer, CallError, Cause, ConnId, Destination, Effects, Mail, Request, codec};
+use crate::core::{Answer, Cause, ConnId, Destination, Effects, EngineMessage, Request, RpcError, codec};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::refusal::{FrameTag, Refusal};
@@ -61,7 +61,7 @@ pub(crate) enum Step<P: Part> {
     Ask(Request, Continuation<P, Answer>),
     ReadFor(RealmId, Request, Continuation<P, Answer>),
     MultiGet(Partition, Vec<Vec<u8>>, Continuation<P, Values>),
-    CallNode(Destination, Bytes, Continuation<P, Result<Bytes, CallError>>),
+    CallNode(Destination, Bytes, Continuation<P, Result<Bytes, RpcError>>),
     Enqueue(RealmIdx, Box<dyn Operation<Part = P>>),
     Commit(RealmIdx, Commit, InRealm<P, ()>),
     AwaitAnswer(RealmIdx, Requester, Request, InRealm<P, Answer>),
@@ -107,9 +107,9 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::Effect(Box::new(effect)));
     }
 
-    /// Posts mail to a shard.
-    pub(crate) fn post(&mut self, shard: usize, mail: impl Into<Mail> + 'static) {
-        self.effect(move |fx| fx.post(shard, mail.into()));
+    /// Posts engine message to a shard.
+    pub(crate) fn post(&mut self, shard: usize, engine_message: impl Into<EngineMessage> + 'static) {
+        self.effect(move |fx| fx.post(shard, engine_message.into()));
     }
 
     /// Answers the operator.
@@ -177,7 +177,7 @@ impl<'a, P: Part> Context<'a, P> {
         &mut self,
         to: Destination,
         call: &Call<'_>,
-        then: impl FnOnce(&mut P, Result<Bytes, CallError>, &mut Context<'_, P>) + Send + 'static,
+        then: impl FnOnce(&mut P, Result<Bytes, RpcError>, &mut Context<'_, P>) + Send + 'static,
     ) {
         self.steps
             .push(Step::CallNode(to, codec::encode(call), Box::new(then)));

@@ -38,7 +38,7 @@ use crate::weald::context::{Context, Part};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::realm::Realm;
-use crate::weald::realm::terms::Intent;
+use crate::weald::realm::tenant_policy::Intent;
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_common::time::MonoTime;
@@ -95,7 +95,7 @@ pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx:
             _ => Intent::Read,
         },
     };
-    if let Some(refusal) = realm.terms.state.refusal(intent) {
+    if let Some(refusal) = realm.tenant_policy.state.refusal(intent) {
         cx.respond(origin, Err(refusal));
         return;
     }

@@ -12,7 +12,7 @@ pub(crate) mod reconcile;
 pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
-use crate::core::{Cause, ConnId, Ticket, Tickets, Track, invariant};
+use crate::core::{Cause, ConnId, PendingRequests, PipelineId, RequestId, invariant};
 use crate::weald::connection::Search;
 use crate::weald::context::store_queue::StoreQueue;
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
@@ -34,14 +34,14 @@ pub(crate) struct Log {
     pub(crate) groups: GroupTable,
     pub(crate) ingest: Ingest,
     pub(crate) drops: Drops,
-    pub(crate) tickets: Tickets<Pending>,
+    pub(crate) pending_requests: PendingRequests<Pending>,
     /// Connections whose RECON answer is being computed. Workspaces take turns, and so do the connections of each.
     pub(crate) answering: Shares<RealmIdx, ConnId>,
     /// The queued store reads of replays and RECONs, and the places that each workspace holds for such reads.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
     /// Pages of handshakes that were found in memory. The end of the turn hands them over like answers of the store, so
     /// that they too take turns.
-    pub(crate) cached_pages: Vec<(Ticket, Vec<Record>)>,
+    pub(crate) cached_pages: Vec<(RequestId, Vec<Record>)>,
     /// The connection whose page of history was the last to be sent to the store.
     last_reader: Option<ConnId>,
     /// The queue of the store reads that connections cause, except those in `history`. Most are the log's, but lookups
@@ -64,10 +64,10 @@ pub(crate) struct Log {
     failures: LogThrottle,
 }
 
-/// An outstanding store request of the log. It is kept under the request's ticket, and says where the answer goes.
+/// An outstanding store request of the log. It is kept under the request's request id, and says where the answer goes.
 pub(crate) enum Pending {
-    /// The batch in flight on this track.
-    Batch(Track<RealmIdx>),
+    /// The batch in flight on this pipeline.
+    Batch(PipelineId<RealmIdx>),
     /// A read of a group's index, or of its highest sequence number.
     Index { group: GroupIdx },
     /// A change to a group's id files.
@@ -93,7 +93,7 @@ impl Log {
             groups: GroupTable::default(),
             ingest: Ingest::default(),
             drops: Drops::default(),
-            tickets: Tickets::second(PROTOCOL),
+            pending_requests: PendingRequests::second(PROTOCOL),
             answering: Shares::default(),
             history: Shares::default(),
             cached_pages: Vec::new(),
@@ -113,7 +113,7 @@ impl Log {
     /// Whether nothing waits for the store, or to be handed to it. The id files are only a cache, and do not count.
     pub(crate) fn is_idle(&self) -> bool {
         let is_answered = self
-            .tickets
+            .pending_requests
             .values()
             .all(|pending| matches!(pending, Pending::Files { .. }));
         self.ingest.ready().next().is_none() && self.drops.is_idle() && is_answered

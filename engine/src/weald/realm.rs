@@ -32,7 +32,7 @@ pub(crate) mod refusals;
 pub(crate) mod retention;
 pub(crate) mod sweep;
 pub(crate) mod tables;
-pub(crate) mod terms;
+pub(crate) mod tenant_policy;
 pub mod wake;
 
 use crate::core::Cause;
@@ -59,7 +59,7 @@ use retention::{Destruction, Retention};
 use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use terms::{State, Terms};
+use tenant_policy::{State, TenantPolicy};
 use wake::Registrations;
 
 /// A device's SEND, retention and media budgets, shared by all its sockets; reconnecting does not clear them.
@@ -104,7 +104,7 @@ pub(crate) struct Realm {
     /// those of a former owner. It is set together with `index`.
     pub(crate) generation: Generation,
     pub(crate) salt: Salt,
-    pub(crate) terms: Terms,
+    pub(crate) tenant_policy: TenantPolicy,
     pub(crate) chain: Chain,
     pub(crate) grants: HashMap<EntryHash, Grant>,
     pub(crate) invites: HashMap<Token, Invite>,
@@ -169,11 +169,11 @@ impl Realm {
         stored: &[(Vec<u8>, Bytes)],
         log_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let terms = match stored.iter().find(|(key, _)| key == records::TERMS) {
+        let tenant_policy = match stored.iter().find(|(key, _)| key == records::TENANT_POLICY) {
             Some((_, value)) => records::get(value)?,
-            None => Terms::default(),
+            None => TenantPolicy::default(),
         };
-        let mut realm = Self::empty(id, terms, log_bytes);
+        let mut realm = Self::empty(id, tenant_policy, log_bytes);
 
         let mut is_salted = false;
         let mut head_version = None;
@@ -182,8 +182,8 @@ impl Realm {
             if key == records::SALT {
                 realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
                 is_salted = true;
-            } else if key == records::TERMS || realm.terms.state == State::Deleting {
-                // The terms (the state and limits that the operator has set) were read above. A workspace that is being
+            } else if key == records::TENANT_POLICY || realm.tenant_policy.state == State::Deleting {
+                // The policy (the state and limits that the operator has set) were read above. A workspace that is being
                 // deleted admits nobody, so it needs none of its remaining records, which a partial deletion may have
                 // left inconsistent.
             } else if key == records::HEAD {
@@ -211,16 +211,16 @@ impl Realm {
         Ok(realm)
     }
 
-    /// An empty realm that has only its terms, which are the state and the limits that the operator has set. `salt` is
+    /// An empty realm that has only its policy, which are the state and the limits that the operator has set. `salt` is
     /// a placeholder until its record is read, and so are `index` and `generation` until a shard has loaded the realm.
-    fn empty(id: RealmId, terms: Terms, log_bytes: u64) -> Self {
+    fn empty(id: RealmId, tenant_policy: TenantPolicy, log_bytes: u64) -> Self {
         let empty_transparency_log = (0, Hash([0; 32])); // the next entry's number and the last entry's hash
         Self {
             id,
             index: RealmIdx::from_core(0),
             generation: GENERATION,
             salt: Salt([0; 32]),
-            terms,
+            tenant_policy,
             chain: Chain::default(),
             grants: HashMap::new(),
             invites: HashMap::new(),
@@ -413,7 +413,7 @@ impl Realm {
     /// An access set is never checked against this limit. A client publishes the set after its MLS commit, so a refusal
     /// would come too late, and would hold up the removals in that set and in all later ones.
     pub(crate) fn reached_device_limit(&self, wall: WallTime) -> Option<u64> {
-        let limit = self.terms.devices?;
+        let limit = self.tenant_policy.devices?;
         let is_joining = |entry: &&EntryHash| self.admits_entry(entry, wall) == Admission::Provisional;
         let taken = self.devices_in_set() + self.grants.keys().filter(is_joining).count();
         (taken as u64 >= limit).then_some(limit)

@@ -1,9 +1,9 @@
-//! What [`Weald`](crate::weald::Weald) does itself: it hands store answers, mail and calls to its parts, and loads and stops realms.
+//! What [`Weald`](crate::weald::Weald) does itself: it hands store answers, engine message and calls to its parts, and loads and stops realms.
 
 pub(crate) mod codes;
 pub(crate) mod counting;
+pub(crate) mod engine_message;
 pub(crate) mod loading;
-pub(crate) mod mail;
 pub(crate) mod multi_get;
 pub(crate) mod operations;
 pub(crate) mod parts;

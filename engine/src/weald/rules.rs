@@ -4,8 +4,8 @@
 
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseReason, ConnId, Effects, Flow, Inbound, LockReply, Mail,
-    Migration, Now, Opening, Placement, Protocol, Rules, Ticket,
+    Answer, Caller, Cause, CloseReason, ConnId, Effects, EngineMessage, Flow, Inbound, LockReply, Migration,
+    Now, Opening, Placement, Protocol, RequestId, RpcError, Rules,
 };
 use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::ids::PROTOCOL;
@@ -72,7 +72,7 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
+    fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         self.env.now = now;
         if self.on_called(caller, &request, fx).is_none() {
             fx.reply(caller, Bytes::new());
@@ -80,9 +80,15 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn replied(&mut self, now: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {
+    fn on_rpc_reply(
+        &mut self,
+        now: Now,
+        request_id: RequestId,
+        reply: Result<Bytes, RpcError>,
+        fx: &mut dyn Effects,
+    ) {
         self.env.now = now;
-        if let Some(Pending::Call(then)) = self.pending.redeem(ticket) {
+        if let Some(Pending::Call(then)) = self.pending.redeem(request_id) {
             then(self, reply, fx);
         }
         self.settle(fx);
@@ -215,8 +221,8 @@ impl Rules for Weald {
 
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.env.now = now;
-        for (ticket, page) in std::mem::take(&mut self.log.cached_pages) {
-            self.on_stored(ticket, Answer::Read(Ok(page)), fx);
+        for (request_id, page) in std::mem::take(&mut self.log.cached_pages) {
+            self.on_stored(request_id, Answer::Read(Ok(page)), fx);
             self.settle(fx);
         }
 
@@ -378,30 +384,30 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+    fn stored(&mut self, now: Now, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
         self.env.now = now;
         let answer = if self.env.is_lease_overdue() {
             placement::withhold(answer)
         } else {
             answer
         };
-        self.on_stored(ticket, answer, fx);
+        self.on_stored(request_id, answer, fx);
 
         self.run(fx, Tenants::save_totals_if_draining);
-        self.request_ended(ticket, fx);
+        self.request_ended(request_id, fx);
         self.settle(fx);
     }
 
-    fn offloaded(&mut self, now: Now, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
+    fn offloaded(&mut self, now: Now, request_id: RequestId, matches: bool, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.code_checked(ticket, matches, fx);
-        self.request_ended(ticket, fx);
+        self.code_checked(request_id, matches, fx);
+        self.request_ended(request_id, fx);
         self.settle(fx);
     }
 
-    fn posted(&mut self, now: Now, mail: Mail, fx: &mut dyn Effects) {
+    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.on_mail(mail.open(), fx);
+        self.on_engine_message(engine_message.open(), fx);
         self.settle(fx);
     }
 

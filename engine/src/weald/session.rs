@@ -31,7 +31,7 @@ use crate::weald::context::env::Env;
 use crate::weald::context::origin::Origin;
 use crate::weald::log::Log;
 use crate::weald::realm::Realm;
-use crate::weald::realm::terms::{Intent, too_many_connections};
+use crate::weald::realm::tenant_policy::{Intent, too_many_connections};
 use crate::weald::refusal::Refusal;
 use answers::Jitter;
 use drover_storage::RealmId;
@@ -84,8 +84,11 @@ impl Sessions {
     /// The connections that the workspace's state or connection limit no longer allows, each with its error. The oldest
     /// connections stay.
     pub(crate) fn excess(&self, realm: &Realm, env: &Env) -> Vec<(ConnId, Refusal)> {
-        let limit = realm.terms.connections.or(env.config.workspace_connections);
-        let (kept, refusal) = match (realm.terms.state.refusal(Intent::Read), limit) {
+        let limit = realm
+            .tenant_policy
+            .connections
+            .or(env.config.workspace_connections);
+        let (kept, refusal) = match (realm.tenant_policy.state.refusal(Intent::Read), limit) {
             (Some(refusal), _) => (0, refusal),
             (_, Some(limit)) => (limit, too_many_connections(limit)),
             (_, None) => return Vec::new(),

@@ -1,6 +1,6 @@
 //! A workspace as a tenant (docs/reference/hosting.md): the state and limits that the operator gives it, and what it has used.
 //!
-//! State and limits are its *terms*, one record of the main partition that exists only while they differ from the
+//! State and limits are its *policy*, one record of the main partition that exists only while they differ from the
 //! defaults. The media limit is the ledger's quota record. Totals have a partition of their own, which a release that does
 //! not know them never reads.
 //!
@@ -30,7 +30,7 @@ pub(crate) mod request;
 pub mod rows;
 
 pub use crate::weald::realm::meter::Totals;
-pub use crate::weald::realm::terms::{ArchivedTerms, LIMIT_MAX, Limit, State};
+pub use crate::weald::realm::tenant_policy::{ArchivedPolicy, LIMIT_MAX, Limit, State};
 pub use blocking::exported::ExportedWorkspaces;
 pub use blocking::incarnations::Incarnations;
 pub use blocking::{allows_transfer, stored_id};
@@ -43,7 +43,7 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::RealmReport;
 use crate::weald::realm::meter::Meter;
-use crate::weald::realm::terms::Terms;
+use crate::weald::realm::tenant_policy::TenantPolicy;
 use drover_common::time::MonoTime;
 use drover_media::Calls;
 use drover_storage::{Generation, RealmId};
@@ -78,7 +78,7 @@ pub struct Tenant {
     /// When the workspace's first invite expires, Unix milliseconds. `None` once the invite has been redeemed, or
     /// deleted after its expiry.
     pub invite_expires_ms: Option<u64>,
-    terms: Terms,
+    tenant_policy: TenantPolicy,
     media_limit: Option<Option<u64>>,
 }
 
@@ -108,19 +108,19 @@ impl Tenant {
             connections: realm.connections().count(),
             totals: Totals::default(),
             generation,
-            terms: realm.terms,
+            tenant_policy: realm.tenant_policy,
             media_limit: realm.ledger.limit_override,
         }
     }
 
     /// The workspace's state.
     pub fn state(&self) -> State {
-        self.terms.state
+        self.tenant_policy.state
     }
 
     /// The workspace's own value of a limit; `None` if the relay's applies. A media quota of "no limit" is [`LIMIT_MAX`].
     pub fn limit(&self, limit: Limit) -> Option<u64> {
-        self.terms.limit(limit, self.media_limit)
+        self.tenant_policy.limit(limit, self.media_limit)
     }
 }
 
@@ -177,7 +177,7 @@ pub(crate) enum Notice {
     /// Add this usage to a workspace that is served here.
     Used(RealmId, Totals),
     /// The operator has changed the realm's state or limits. Close the connections that they no longer allow.
-    TermsChanged(RealmIdx),
+    PolicyChanged(RealmIdx),
     /// Drop the realm from memory.
     Drop(RealmIdx),
     /// Unload the realm if it was only *visited*: loaded for an operator's request or to add usage, not for a client.

@@ -1,7 +1,7 @@
 //! A workspace whose slot changes hands, and a node that has lapsed (docs/operating/cluster.md).
 
 use super::nodes::{auth_on, founded, map_login, record_request, three_nodes};
-use drover_engine::core::{CloseHow, CloseReason, Mail, shard_of};
+use drover_engine::core::{CloseHow, CloseReason, EngineMessage, shard_of};
 use drover_engine::weald::bootstrap::Handoff;
 use drover_engine::weald::tenant::Request;
 use drover_engine::weald::wake::{Category, WakeHandle};
@@ -249,8 +249,8 @@ fn the_directory_and_the_operator_follow_a_workspace() {
     assert!(w.directory.handoff(&realm).is_none());
     let commits = w.store.calls(Kind::Commit);
     assert!(w.report(&realm).is_none() && w.log(&realm).is_none());
-    let (shard, mail) = Mail::forget_handle(realm.clone(), WakeHandle([1; 16]), 2);
-    w.post(shard, mail);
+    let (shard, engine_message) = EngineMessage::forget_handle(realm.clone(), WakeHandle([1; 16]), 2);
+    w.post(shard, engine_message);
     assert!(w.on_node(2).try_mint("ws:other", Mint::Later).is_none());
     assert_eq!(w.store.calls(Kind::Commit), commits);
 
@@ -319,8 +319,8 @@ fn a_takeover_loads_a_bounded_number_of_workspaces_at_once() {
     w.hold(Kind::Load);
     for realm in &realms {
         let reply = Box::new(|report: Result<_, _>| assert!(report.is_ok()));
-        let (shard, mail) = Request::Report(reply).mail(realm.clone(), 1);
-        w.post(shard, mail);
+        let (shard, engine_message) = Request::Report(reply).engine_message(realm.clone(), 1);
+        w.post(shard, engine_message);
     }
     w.pump();
     assert_eq!(w.waiting(Kind::Load), 64);

@@ -4,7 +4,7 @@ use super::tenants::{one, order, remove, show};
 use bytes::Bytes;
 use drover_common::pace::Pace;
 use drover_engine::core::blocking::{Host, Problem, Target};
-use drover_engine::core::{Mail, shard_of};
+use drover_engine::core::{EngineMessage, shard_of};
 use drover_engine::weald::tenant::Request;
 use drover_engine::weald::transfer::{select, streams_of};
 use drover_engine::weald::{PROTOCOL, adding as workspace, blob};
@@ -87,10 +87,10 @@ fn a_log_that_does_not_fit_displaces_no_short_one_and_indexes_displace_both() {
 struct Importer<'a>(RefCell<&'a mut World>);
 
 impl Importer<'_> {
-    fn post(&self, realm: &RealmId, mail: Mail) {
+    fn post(&self, realm: &RealmId, engine_message: EngineMessage) {
         let mut w = self.0.borrow_mut();
         let shard = shard_of(realm, w.config.shards);
-        w.post(shard, mail);
+        w.post(shard, engine_message);
         w.pump();
     }
 }
@@ -101,7 +101,7 @@ impl Host for Importer<'_> {
         loop {
             let sender = sender.clone();
             let reply = Box::new(move |is_held| sender.send(is_held).unwrap());
-            self.post(realm, Mail::lock(PROTOCOL, realm.clone(), reply));
+            self.post(realm, EngineMessage::lock(PROTOCOL, realm.clone(), reply));
             if answers.try_recv().unwrap() {
                 return Ok(());
             }
@@ -109,7 +109,7 @@ impl Host for Importer<'_> {
     }
 
     fn release(&self, realm: &RealmId) {
-        self.post(realm, Mail::release(PROTOCOL, realm.clone()));
+        self.post(realm, EngineMessage::release(PROTOCOL, realm.clone()));
     }
 
     fn pace(&self) -> Pace {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use drover_common::time::WallTime;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::rows::Row;
 use drover_engine::weald::tenant::{Answered, Change, Limit, Request, State, Tenant, allows_transfer};
@@ -43,8 +43,9 @@ impl Scene {
     fn order(&mut self, order: impl FnOnce(Answered<Tenant>) -> Request) -> Tenant {
         let (sender, receiver) = mpsc::channel();
         let reply = Box::new(move |answer| drop(sender.send(answer)));
-        let (shard, mail) = order(reply).mail(self.workspace.minted.realm.clone(), self.world.config.shards);
-        self.world.post(shard, mail);
+        let (shard, engine_message) =
+            order(reply).engine_message(self.workspace.minted.realm.clone(), self.world.config.shards);
+        self.world.post(shard, engine_message);
         self.world.pump();
         receiver.try_recv().unwrap().unwrap()
     }
@@ -63,7 +64,7 @@ impl Scene {
         let (sender, receiver) = mpsc::channel();
         let row = Row::of(&self.world.directory, self.workspace.minted.realm.clone());
         let reply = Box::new(move |rows| drop(sender.send(rows)));
-        self.world.post(0, Row::mail(vec![row], reply));
+        self.world.post(0, Row::engine_message(vec![row], reply));
         self.world.pump();
 
         let mut rows: Vec<Row> = receiver.try_recv().unwrap();
@@ -75,7 +76,7 @@ impl Scene {
     /// Saves the usage totals, and returns how many commits that took.
     fn save(&mut self) -> usize {
         let before = self.world.store.calls(Kind::Commit);
-        self.world.post(0, Mail::save_totals(None));
+        self.world.post(0, EngineMessage::save_totals(None));
         self.world.pump();
         self.world.store.calls(Kind::Commit) - before
     }

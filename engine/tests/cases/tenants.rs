@@ -1,6 +1,6 @@
 //! A workspace's state, limits, totals and deletion (docs/operating/hosting.md).
 
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::config::Push;
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Answered, Change, Limit, Refused, Request, State, Tenant};
@@ -37,8 +37,8 @@ pub(super) fn order(
 ) -> Result<Tenant, Refused> {
     let (sender, receiver) = mpsc::channel();
     let reply = Box::new(move |answer| drop(sender.send(answer)));
-    let (shard, mail) = order(reply).mail(one(), w.config.shards);
-    w.post(shard, mail);
+    let (shard, engine_message) = order(reply).engine_message(one(), w.config.shards);
+    w.post(shard, engine_message);
     w.pump();
     receiver.try_recv().unwrap_or(Err(Refused::Unavailable))
 }
@@ -73,7 +73,7 @@ pub(super) fn set_limit(w: &mut World, limit: Limit, value: Option<u64>) {
 }
 
 fn save(w: &mut World) {
-    w.post(0, Mail::save_totals(None));
+    w.post(0, EngineMessage::save_totals(None));
     w.pump();
 }
 

@@ -5,7 +5,7 @@ mod receipts;
 use super::access::give_grant;
 use bytes::Bytes;
 use drover_engine::Config;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::weald::config::Push;
 use drover_engine::weald::wake::{Category, WakeHandle};
@@ -567,7 +567,7 @@ fn a_handle_that_the_ringer_does_not_know_is_deleted() {
     registered(&mut w, &member, 1, 7);
     registered(&mut w, &ws.founder, 2, 7);
     let forget = |w: &mut World, n: u8| {
-        let (shard, message) = Mail::forget_handle(realm.clone(), WakeHandle(handle(n)), 2);
+        let (shard, message) = EngineMessage::forget_handle(realm.clone(), WakeHandle(handle(n)), 2);
         assert_eq!(shard, drover_engine::core::shard_of(&realm, 2));
         w.post(shard, message);
         w.pump();

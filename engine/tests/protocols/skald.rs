@@ -356,8 +356,8 @@ fn the_owner_pushes_and_a_dead_token_is_forgotten_after_the_namespace_has_moved(
     relay.nodes.hand_over_all(0, 2);
     let agent = relay.agent(1);
     relay.nodes.say(agent, message(PHONE, "b"));
-    let (shard, mail) = forget_token(namespace(), key(PHONE), "token".into(), SHARDS);
-    relay.nodes.post_to(0, shard, mail);
+    let (shard, engine_message) = forget_token(namespace(), key(PHONE), "token".into(), SHARDS);
+    relay.nodes.post_to(0, shard, engine_message);
     relay.nodes.pump();
     relay.nodes.say(agent, message(PHONE, "c"));
     assert_eq!(*relay.pushes.lock().unwrap(), [0, 2]);

@@ -5,7 +5,7 @@
 //! are stored, and the tenants are sent one after the other. While that lasts, a file in the data folder names the source.
 //! A repeated command skips the tenants that the relay shows to have come from that source, and no others.
 
-mod reverted_terms;
+mod reverted_tenant_policy;
 mod sender;
 mod sorter;
 
@@ -111,8 +111,8 @@ pub(super) fn run(
     let tenants = || sorter.tenants().filter(|items| !left_out.contains(&items.realm));
     let counts = Counts::of(tenants());
     counts.warn_of_unserved(config, reporter);
-    for (realm, archived) in &sorter.terms {
-        reverted_terms::warn(config, store, realm, archived, reporter);
+    for (realm, archived) in &sorter.tenant_policy {
+        reverted_tenant_policy::warn(config, store, realm, archived, reporter);
     }
 
     if only_checks {

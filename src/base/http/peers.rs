@@ -13,7 +13,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use axum::{Extension, Router};
-use drover_engine::core::{CallError, Destination};
+use drover_engine::core::{Destination, RpcError};
 use drover_storage::RealmId;
 use drover_storage::cluster::HUB_REALM;
 use drover_transport::link::{CALL_BYTES_MAX, Link};
@@ -136,8 +136,8 @@ pub(crate) async fn ask(
             Some(response) => return response,
             None => UNANSWERED,
         },
-        Err(CallError::NotDelivered) => UNREACHED,
-        Err(CallError::Unknown) => UNANSWERED,
+        Err(RpcError::NotDelivered) => UNREACHED,
+        Err(RpcError::Unknown) => UNANSWERED,
     };
 
     let refusal = (status, Extension(NoAnswer), text).into_response();

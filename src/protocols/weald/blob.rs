@@ -23,7 +23,7 @@ use drover_common::atomic_file::{self, IfExists};
 use drover_common::folder::Space;
 use drover_common::prometheus::{Page, gauge};
 use drover_engine::Directory;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::blob::{Blobs, References};
 use drover_engine::weald::metrics::Limit;
 use drover_storage::blob::{Job, ObjectName, Output, UrlSigner};
@@ -188,7 +188,7 @@ pub(crate) struct Media {
     /// The scheme and host with which the signed URLs of a blob folder begin. `None` for a bucket.
     url_base: Option<String>,
     shards: usize,
-    post: OnceLock<Box<dyn Fn(usize, Mail) + Send + Sync>>,
+    post: OnceLock<Box<dyn Fn(usize, EngineMessage) + Send + Sync>>,
     objects_deleted: AtomicU64,
     uploads_aborted: AtomicU64,
     bytes_in: AtomicU64,
@@ -310,7 +310,7 @@ impl Media {
             // that relay's store. The copy knows nothing of the objects that were uploaded or put to use after it was
             // made, and would delete them as garbage.
             if !may_delete && matches!(job, Job::Delete(_) | Job::DeleteIdleParts(_)) {
-                poster.post(completion.mail(Output::Failed));
+                poster.post(completion.engine_message(Output::Failed));
                 return;
             }
 
@@ -321,12 +321,12 @@ impl Media {
                 media
                     .objects
                     .submit_prompt(tenant, job, move |output, has_unmoved| {
-                        let mail = if has_unmoved {
-                            completion.mail_unmoved(output)
+                        let engine_message = if has_unmoved {
+                            completion.post_unmoved(output)
                         } else {
-                            completion.mail(output)
+                            completion.engine_message(output)
                         };
-                        poster.post(mail);
+                        poster.post(engine_message);
                     });
                 return;
             }
@@ -335,7 +335,7 @@ impl Media {
                 if let (Output::Url(url), Some(realm)) = (&mut output, completion.realm()) {
                     poster.use_own_hostname(url, realm);
                 }
-                poster.post(completion.mail(output));
+                poster.post(completion.engine_message(output));
             });
         });
 
@@ -396,11 +396,11 @@ impl Media {
     /// Tells the workspace's shard that a request was refused because of `limit`. The shard counts that in the metrics
     /// and in the workspace's statistics, and logs it.
     fn count_refusal(&self, realm: Option<RealmId>, limit: Limit) {
-        self.post(Mail::refused(realm, limit, self.shards));
+        self.post(EngineMessage::refused(realm, limit, self.shards));
     }
 
-    fn post(&self, (shard, mail): (usize, Mail)) {
-        self.post.wait()(shard, mail);
+    fn post(&self, (shard, engine_message): (usize, EngineMessage)) {
+        self.post.wait()(shard, engine_message);
     }
 }
 

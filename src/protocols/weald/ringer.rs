@@ -25,7 +25,7 @@ use dispatcher::{Dispatcher, Warnings};
 use drover_backends::runtimes::RuntimeThread;
 use drover_common::process::pools::Pools;
 use drover_common::process::threads::{Thread, needed_task};
-use drover_engine::core::{Mail, shard_of};
+use drover_engine::core::{EngineMessage, shard_of};
 use drover_engine::weald::wake::{Wake, WakeHandle};
 use drover_storage::RealmId;
 use drover_transport::WakeSink;
@@ -87,10 +87,10 @@ pub(crate) enum Notice {
 impl Notice {
     /// Converts the notice to a message for the workspace's shard. Returns that shard's index and the message. `shards`
     /// is the number of shards.
-    pub(crate) fn mail(self, shards: usize) -> (usize, Mail) {
+    pub(crate) fn engine_message(self, shards: usize) -> (usize, EngineMessage) {
         match self {
-            Self::UnknownHandle { realm, handle } => Mail::forget_handle(realm, handle, shards),
-            Self::Lost { realm, count } => Mail::wakes_lost(realm, count, shards),
+            Self::UnknownHandle { realm, handle } => EngineMessage::forget_handle(realm, handle, shards),
+            Self::Lost { realm, count } => EngineMessage::wakes_lost(realm, count, shards),
         }
     }
 }

@@ -80,12 +80,12 @@ impl Id {
     fn parse(text: &str) -> Result<Self, Refusal> {
         let part = |from, to| u64::from_str_radix(text.get(from..to)?, 16).ok();
         let parse = || {
-            let slot = part(20, 28)? as u32;
+            let index = part(20, 28)? as u32;
             let generation = part(28, 36)? as u32;
             Some(Self {
                 origin: part(0, 16)?,
                 shard: part(16, 20)? as u16,
-                conn: ConnId { slot, generation },
+                conn: ConnId { index, generation },
             })
         };
         parse().filter(|id| id.to_string() == text).ok_or_else(no_such)
@@ -94,10 +94,10 @@ impl Id {
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ConnId { slot, generation } = self.conn;
+        let ConnId { index, generation } = self.conn;
         write!(
             f,
-            "{:016x}{:04x}{slot:08x}{generation:08x}",
+            "{:016x}{:04x}{index:08x}{generation:08x}",
             self.origin, self.shard
         )
     }

@@ -11,7 +11,7 @@ use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::server::policy;
 use crate::server::running::Running;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_transport::Relay;
 use std::sync::{Arc, Weak};
 
@@ -86,7 +86,7 @@ fn apply(
     relay.set_outbound_bytes_max(connections::policy(&config).outbound_bytes_max);
     let engine = Arc::new(engine_config(&config, &running.digest, running.store.first_seq()));
     for shard in 0..running.config.shards() {
-        relay.post(shard, Mail::limits(engine.clone()));
+        relay.post(shard, EngineMessage::limits(engine.clone()));
     }
     if let Some(blobs) = running.directory.blobs() {
         blobs.set_limit(blob::default_quota(&config));

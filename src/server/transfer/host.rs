@@ -5,7 +5,7 @@ use super::Tenant;
 use crate::server::running::Running;
 use drover_common::pace::Pace;
 use drover_engine::core::blocking::{Host, Problem};
-use drover_engine::core::{Mail, Protocol, shard_of};
+use drover_engine::core::{EngineMessage, Protocol, shard_of};
 use drover_engine::{skald, trueseal, weald};
 use drover_storage::RealmId;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -53,7 +53,8 @@ impl Host for Process<'_> {
         while began.elapsed() < LOCK_TIMEOUT && !running.is_stopping() {
             let (sender, receiver) = mpsc::channel();
             let reply = Box::new(move |is_locked| _ = sender.send(is_locked));
-            running.with_relay(|relay| relay.post(shard, Mail::lock(protocol, realm.clone(), reply)));
+            running
+                .with_relay(|relay| relay.post(shard, EngineMessage::lock(protocol, realm.clone(), reply)));
             match receiver.recv_timeout(LOCK_TIMEOUT) {
                 // A shard that does not serve the protocol drops the request without a reply. Nothing uses the realm
                 // then, so it counts as locked.
@@ -66,7 +67,7 @@ impl Host for Process<'_> {
 
     fn release(&self, realm: &RealmId) {
         if let Some((running, shard, protocol)) = self.place(realm) {
-            running.with_relay(|relay| relay.post(shard, Mail::release(protocol, realm.clone())));
+            running.with_relay(|relay| relay.post(shard, EngineMessage::release(protocol, realm.clone())));
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::database::Database;
 use crate::store::Store;
 use bytes::Bytes;
-use drover_engine::core::{Caller, Destination, Ticket};
+use drover_engine::core::{Caller, Destination, RequestId};
 use drover_storage::Generation;
 use drover_storage::cluster::{Map, Member, NodeId, Owner, SLOTS, Slot, SlotSet, Tenure, View};
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ pub(crate) struct Node {
 
 /// A call without a reply.
 pub(crate) struct Call {
-    /// The calling shard and its ticket. `None` if the test has called.
-    pub from: Option<(usize, Ticket)>,
+    /// The calling shard and its request id. `None` if the test has called.
+    pub from: Option<(usize, RequestId)>,
     pub to: usize,
 }
 

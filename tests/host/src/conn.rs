@@ -79,7 +79,7 @@ impl Conn {
         Self {
             shard,
             id: ConnId {
-                slot: 0,
+                index: 0,
                 generation: 0,
             },
             protocol,

@@ -12,7 +12,7 @@ use drover_engine::core::effects::{
 use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
-    CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
+    Caller, CloseHow, CloseReason, Destination, EngineMessage, Migration, Request, RequestId, RpcError,
 };
 use drover_engine::weald::code::CodeCheck;
 use drover_engine::{Cause, ConnId, Protocol};
@@ -36,7 +36,7 @@ impl Work {
 
 pub(crate) struct Job {
     pub shard: usize,
-    pub ticket: Ticket,
+    pub request_id: RequestId,
     pub work: Work,
     /// The realm that the engine has named for a read.
     pub reader: Option<RealmId>,
@@ -44,7 +44,7 @@ pub(crate) struct Job {
 
 /// A letter.
 pub(crate) enum ShardEvent {
-    Posted(Mail),
+    Posted(EngineMessage),
     /// A connection with its state.
     Migration(usize, Box<Migration>),
     FromPeer(FromPeer),
@@ -54,8 +54,8 @@ pub(crate) enum ShardEvent {
 pub(crate) enum FromPeer {
     Joined(usize, Bytes),
     Orphaned(usize),
-    Called(Protocol, Caller, Bytes),
-    Replied(Ticket, Result<Bytes, CallError>),
+    RpcReceived(Protocol, Caller, Bytes),
+    Replied(RequestId, Result<Bytes, RpcError>),
 }
 
 /// Shards are numbered through all nodes, and a connection is known by its index in `conns`.
@@ -124,7 +124,7 @@ impl Outside {
         let id = self.free[shard].pop().unwrap_or_else(|| {
             self.slots[shard] += 1;
             ConnId {
-                slot: self.slots[shard] - 1,
+                index: self.slots[shard] - 1,
                 generation: 0,
             }
         });
@@ -144,7 +144,7 @@ impl Outside {
     pub(crate) fn forget(&mut self, shard: usize, id: ConnId) {
         self.by_id.remove(&(shard, id));
         self.free[shard].push(ConnId {
-            slot: id.slot,
+            index: id.index,
             generation: id.generation + 1,
         });
     }
@@ -181,8 +181,8 @@ pub(crate) struct View<'a> {
 }
 
 impl View<'_> {
-    fn submit(&mut self, reader: Option<&RealmId>, ticket: Ticket, request: Request) {
-        let is_weald = ticket.protocol() == drover_engine::weald::PROTOCOL;
+    fn submit(&mut self, reader: Option<&RealmId>, request_id: RequestId, request: Request) {
+        let is_weald = request_id.protocol() == drover_engine::weald::PROTOCOL;
         if is_weald {
             assert_ne!(
                 Kind::of(&request),
@@ -201,7 +201,7 @@ impl View<'_> {
 
         self.out.jobs.push_back(Job {
             shard: self.me,
-            ticket,
+            request_id,
             work: Work::Store(request),
             reader: reader.cloned(),
         });
@@ -338,12 +338,12 @@ impl StreamEffects for View<'_> {}
 impl TenantEffects for View<'_> {}
 
 impl StoreEffects for View<'_> {
-    fn request(&mut self, ticket: Ticket, request: Request) {
-        self.submit(None, ticket, request);
+    fn request(&mut self, request_id: RequestId, request: Request) {
+        self.submit(None, request_id, request);
     }
 
-    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
-        self.submit(Some(realm), ticket, request);
+    fn read_for(&mut self, realm: &RealmId, request_id: RequestId, request: Request) {
+        self.submit(Some(realm), request_id, request);
     }
 }
 
@@ -356,7 +356,7 @@ impl ThreadEffects for View<'_> {
         }
     }
 
-    fn post(&mut self, shard: usize, message: Mail) {
+    fn post(&mut self, shard: usize, message: EngineMessage) {
         let shard = self.sibling(shard);
         self.out.letters[shard].push_back(ShardEvent::Posted(message));
     }
@@ -366,14 +366,14 @@ impl ThreadEffects for View<'_> {
         self.out.wakes.extend(wakes);
     }
 
-    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+    fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool {
         if self.out.refuse_offload {
             return false;
         }
         let work = Work::Code(crate::invites::code_check(check));
         self.out.jobs.push_back(Job {
             shard: self.me,
-            ticket,
+            request_id,
             work,
             reader: None,
         });
@@ -398,30 +398,30 @@ impl ClusterEffects for View<'_> {
         }
     }
 
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
         self.out.cluster().crossed.requests.push(request.clone());
         let Some(to) = self.resolve(to) else {
-            let failure = FromPeer::Replied(ticket, Err(CallError::NotDelivered));
+            let failure = FromPeer::Replied(request_id, Err(RpcError::NotDelivered));
             return self.out.send_to(self.me, failure);
         };
 
-        let from = Some((self.me, ticket));
+        let from = Some((self.me, request_id));
         let caller = self.out.cluster().add_call(Call { from, to });
         self.out
-            .send_to(to, FromPeer::Called(ticket.protocol(), caller, request));
+            .send_to(to, FromPeer::RpcReceived(request_id.protocol(), caller, request));
     }
 
     fn reply(&mut self, caller: Caller, reply: Bytes) {
         let cluster = self.out.cluster();
         let call = cluster.calls.remove(&caller.0).expect("one reply for each call");
         assert_eq!(call.to, self.me, "a reply from another shard");
-        let Some((shard, ticket)) = call.from else {
+        let Some((shard, request_id)) = call.from else {
             cluster.reply_to_test = Some(reply);
             return;
         };
 
         cluster.crossed.replies.push(reply.clone());
         let reply = cluster.forged.clone().unwrap_or(reply);
-        self.out.send_to(shard, FromPeer::Replied(ticket, Ok(reply)));
+        self.out.send_to(shard, FromPeer::Replied(request_id, Ok(reply)));
     }
 }

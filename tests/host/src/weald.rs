@@ -18,7 +18,7 @@ pub use drive::*;
 
 use crate::host::{Host, shard_with};
 use bytes::Bytes;
-use drover_engine::core::{Answer, Mail, Request};
+use drover_engine::core::{Answer, EngineMessage, Request};
 use drover_engine::weald::directory::Directory;
 use drover_engine::weald::metrics::Metrics;
 use drover_engine::weald::{Challenges, PROTOCOL, Weald};
@@ -191,8 +191,8 @@ impl World {
     }
 
     /// Posts a message to a shard, as the operator API does.
-    pub fn post(&mut self, shard: usize, mail: Mail) {
-        self.host.post_to(self.node, shard, mail);
+    pub fn post(&mut self, shard: usize, engine_message: EngineMessage) {
+        self.host.post_to(self.node, shard, engine_message);
     }
 
     /// Applies the oldest waiting append, and answers it only after `meanwhile`.

@@ -57,7 +57,7 @@ struct World {
     actions_left: u32,
     /// Every partition of the tenant that the engine has written to.
     partitions: BTreeSet<Partition>,
-    /// The shard and ticket of each write in flight.
+    /// The shard and request id of each write in flight.
     writing: BTreeSet<(usize, u64)>,
     /// Receives the answer to the operator's pending query for the workspace's usage. It is dropped when a write
     /// begins, because the reported usage may then differ from what is on disk.
@@ -96,8 +96,8 @@ impl World {
             Box::new(codes::minted(0).expect("a workspace").with_limits(&limits)),
             Box::new(|_| {}),
         );
-        let (shard, mail) = request.mail(codes::realm(0), host.plan.shards);
-        host.post(shard, mail);
+        let (shard, engine_message) = request.engine_message(codes::realm(0), host.plan.shards);
+        host.post(shard, engine_message);
     }
 
     fn ask_usage(&mut self, host: &mut Host) {
@@ -107,8 +107,9 @@ impl World {
                 let _ = sender.send(tenant);
             }
         });
-        let (shard, mail) = tenant::Request::Show(reply).mail(codes::realm(0), host.plan.shards);
-        host.post(shard, mail);
+        let (shard, engine_message) =
+            tenant::Request::Show(reply).engine_message(codes::realm(0), host.plan.shards);
+        host.post(shard, engine_message);
         self.shown = Some(receiver);
     }
 
@@ -242,12 +243,17 @@ impl Scenario for World {
         codes::matches(check)
     }
 
-    fn request(&mut self, (shard, ticket): Call, request: &mut Request, host: &mut Host) -> Option<Answer> {
+    fn request(
+        &mut self,
+        (shard, request_id): Call,
+        request: &mut Request,
+        host: &mut Host,
+    ) -> Option<Answer> {
         if matches!(
             request,
             Request::Append(_) | Request::Commit(..) | Request::Claim(..)
         ) {
-            self.writing.insert((shard, ticket.0));
+            self.writing.insert((shard, request_id.0));
             self.shown = None;
         }
 
@@ -266,7 +272,7 @@ impl Scenario for World {
         None
     }
 
-    fn answer(&mut self, (shard, ticket): Call, _: &mut Answer, _: &mut Host) {
-        self.writing.remove(&(shard, ticket.0));
+    fn answer(&mut self, (shard, request_id): Call, _: &mut Answer, _: &mut Host) {
+        self.writing.remove(&(shard, request_id.0));
     }
 }

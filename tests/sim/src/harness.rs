@@ -28,14 +28,14 @@ use bytes::Bytes;
 use drover_engine::Rules;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
-use drover_engine::core::{Answer, CloseHow, Request, Ticket};
+use drover_engine::core::{Answer, CloseHow, Request, RequestId};
 use drover_engine::weald::code::CodeCheck;
 use drover_wire::ws;
 use report::Totals;
 use std::ops::Range;
 
-/// Identifies a store request: the shard that made it, and its ticket there.
-pub type Call = (usize, Ticket);
+/// Identifies a store request: the shard that made it, and its request id there.
+pub type Call = (usize, RequestId);
 
 /// One protocol's simulation.
 #[derive(Clone, Copy)]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
-use drover_engine::core::{CallError, Caller, ConnId, Destination, Flow, Inbound, Protocol, Ticket};
+use drover_engine::core::{Caller, ConnId, Destination, Flow, Inbound, Protocol, RequestId, RpcError};
 use drover_engine::{Cause, Effects};
 use drover_storage::cluster::{NodeId, Slot, View};
 use drover_wire::quic::Features;
@@ -125,13 +125,13 @@ pub(crate) enum PeerEvent {
     /// No node has taken this forwarded connection, or the node that served it went away without closing it.
     Orphaned(ConnId),
     /// Another node has sent a request. If it names a `slot` that this node does not serve, the shard loop declines it.
-    Called {
+    RpcReceived {
         protocol: Protocol,
         slot: Option<Slot>,
         caller: Caller,
         request: Bytes,
     },
-    Replied(Ticket, Result<Bytes, CallError>),
+    Replied(RequestId, Result<Bytes, RpcError>),
 }
 
 /// The part of a shard that forwards client connections to other nodes, and exchanges requests and replies (calls) with
@@ -153,8 +153,8 @@ pub(crate) trait Forwarder: Send {
     /// the progress.
     fn flushed(&mut self, conn: ConnId, clients: &mut dyn Clients);
 
-    /// See [`call`](drover_engine::core::effects::ClusterEffects::call).
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes);
+    /// See [`rpc`](drover_engine::core::effects::ClusterEffects::rpc).
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes);
 
     /// Answers another node's call, as [`reply`](drover_engine::core::effects::ClusterEffects::reply) does. `None` declines the call: no protocol has seen it, so
     /// the caller may try elsewhere.

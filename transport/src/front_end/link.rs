@@ -38,7 +38,7 @@ use super::listen;
 use crate::config::BindError;
 use bytes::Bytes;
 use drover_common::process::pools::Pools;
-use drover_engine::core::{CallError, Destination};
+use drover_engine::core::{Destination, RpcError};
 use drover_storage::cluster::{Membership, NodeId, View};
 use sockets::Sockets;
 use state::{Command, State, lock};
@@ -138,21 +138,19 @@ impl Link {
     /// works. The future needs no particular executor, and dropping it does not stop the handler.
     ///
     /// # Errors
-    /// [`CallError::NotDelivered`] if no such node took the call within a second, or the request exceeds
-    /// [`CALL_BYTES_MAX`]. [`CallError::Unknown`] if the link broke, the handler panicked, or its reply exceeds that size.
-    pub async fn call(&self, to: Destination, request: Bytes) -> Result<Bytes, CallError> {
-        self.request(to, request)?
-            .await
-            .unwrap_or(Err(CallError::Unknown))
+    /// [`RpcError::NotDelivered`] if no such node took the call within a second, or the request exceeds
+    /// [`CALL_BYTES_MAX`]. [`RpcError::Unknown`] if the link broke, the handler panicked, or its reply exceeds that size.
+    pub async fn call(&self, to: Destination, request: Bytes) -> Result<Bytes, RpcError> {
+        self.request(to, request)?.await.unwrap_or(Err(RpcError::Unknown))
     }
 
     /// [`Link::call`] for a thread that runs no async runtime.
     ///
     /// # Errors
     /// As [`Link::call`].
-    pub fn blocking_call(&self, to: Destination, request: Bytes) -> Result<Bytes, CallError> {
+    pub fn blocking_call(&self, to: Destination, request: Bytes) -> Result<Bytes, RpcError> {
         let reply = self.request(to, request)?.blocking_recv();
-        reply.unwrap_or(Err(CallError::Unknown))
+        reply.unwrap_or(Err(RpcError::Unknown))
     }
 
     /// Hands a request for a node to the first link thread, which makes all such calls. Returns the receiver of the
@@ -161,13 +159,13 @@ impl Link {
         &self,
         to: Destination,
         request: Bytes,
-    ) -> Result<oneshot::Receiver<Result<Bytes, CallError>>, CallError> {
+    ) -> Result<oneshot::Receiver<Result<Bytes, RpcError>>, RpcError> {
         let (done, reply) = oneshot::channel();
         let sent = self
             .0
             .commands(0)
             .send(vec![Command::Request { to, request, done }]);
-        sent.map(|()| reply).map_err(|_| CallError::NotDelivered)
+        sent.map(|()| reply).map_err(|_| RpcError::NotDelivered)
     }
 
     /// The links' metrics.

@@ -211,26 +211,26 @@ pub(crate) struct Meters(pub(crate) PagedVec<Meter>);
 
 impl Meters {
     pub(crate) fn insert(&mut self, id: ConnId, meter: Meter) {
-        self.0.set(id.slot as usize, meter);
+        self.0.set(id.index as usize, meter);
     }
 
     /// Takes the connection out of all reports.
     pub(crate) fn remove(&mut self, id: ConnId) {
-        if let Some(meter) = self.0.get_mut(id.slot as usize) {
+        if let Some(meter) = self.0.get_mut(id.index as usize) {
             meter.carrier = None;
         }
     }
 
     #[inline]
     pub(crate) fn received(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
-        if let Some(meter) = self.0.get_mut(id.slot as usize) {
+        if let Some(meter) = self.0.get_mut(id.index as usize) {
             meter.count(IN, bytes, now);
         }
     }
 
     #[inline]
     pub(crate) fn sent(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
-        if let Some(meter) = self.0.get_mut(id.slot as usize) {
+        if let Some(meter) = self.0.get_mut(id.index as usize) {
             meter.count(OUT, bytes, now);
         }
     }
@@ -238,7 +238,7 @@ impl Meters {
     /// Notes what is still queued after an attempt to write.
     #[inline]
     pub(crate) fn queued(&mut self, id: ConnId, bytes: usize, now: MonoTime) {
-        if let Some(meter) = self.0.get_mut(id.slot as usize) {
+        if let Some(meter) = self.0.get_mut(id.index as usize) {
             if meter.backlog_bytes == 0 {
                 meter.backlog_since = now;
             }
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     const ID: ConnId = ConnId {
-        slot: 0,
+        index: 0,
         generation: 0,
     };
 

@@ -160,7 +160,7 @@ impl<D: Driver> Turn<D> {
         let admitted = listener.admission.clone().admit(peer, is_proxy, &context)?;
         context.metrics.accepted.add(1);
 
-        let watched = sockets.driver.watch(socket, conns.next_id().slot);
+        let watched = sockets.driver.watch(socket, conns.next_id().index);
         if watched.is_err() {
             context.metrics.accept_errors.add(1);
             return Err(Cause::InternalError);

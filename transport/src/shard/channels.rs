@@ -52,7 +52,7 @@ impl<D: Driver> Turn<D> {
         let is_open = conn.is_open();
 
         match input {
-            Input::Data(data) => self.received(id.slot, data),
+            Input::Data(data) => self.received(id.index, data),
             // Only an open connection has a protocol to take a message.
             Input::Datagram(Item::Message(_)) if !is_open => {}
             // A malformed datagram is not delivered, but like a valid one it uses up the connection's share of work
@@ -78,8 +78,8 @@ impl<D: Driver> Turn<D> {
             // Earlier output may have reached a forwarded client's socket. Flush at once to tell the engine, which
             // would never learn of it if a later input closed the connection first.
             Input::Written => self.io.flush(id),
-            Input::Ended => self.ended(id.slot),
-            Input::Lost => self.lost(id.slot),
+            Input::Ended => self.ended(id.index),
+            Input::Lost => self.lost(id.index),
             Input::Refused(cause) => self.io.report_refusal(id, RefusedRequest::new(cause)),
             Input::Failed => self.io.end(id, Cause::InternalError),
         }

@@ -13,7 +13,7 @@ use super::turn::Turn;
 use crate::clock;
 use crate::driver::Driver;
 use drover_common::time::MonoTime;
-use drover_engine::core::{CallError, Placement, Ticket};
+use drover_engine::core::{Placement, RequestId, RpcError};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, Owner, SLOTS, Slot, SlotSet, Survey, Tenure, View};
 use std::any::Any;
@@ -35,8 +35,8 @@ pub(crate) enum ClusterEvent {
     Calls(Arc<Answers>),
     /// A message for the shard's forwarder, which carries connections and requests to other nodes.
     Forwarder(Box<dyn Any + Send>),
-    /// A protocol has sent a request to another node, but this node has no links. The request with this ticket fails.
-    Unreachable(Ticket),
+    /// A protocol has sent a request to another node, but this node has no links. The request with this request id fails.
+    Unreachable(RequestId),
 }
 
 type Done = Box<dyn FnOnce(SlotSet) + Send>;
@@ -223,9 +223,10 @@ impl<D: Driver> Turn<D> {
             }
             (ClusterEvent::Forwarder(message), _) => self.post_to_forwarder(message),
             // A request to another node could not be sent.
-            (ClusterEvent::Unreachable(ticket), _) => {
-                let failed = Err(CallError::NotDelivered);
-                self.shard.replied(self.io.now, ticket, failed, &mut self.io);
+            (ClusterEvent::Unreachable(request_id), _) => {
+                let failed = Err(RpcError::NotDelivered);
+                self.shard
+                    .on_rpc_reply(self.io.now, request_id, failed, &mut self.io);
             }
         }
     }

@@ -18,11 +18,13 @@ use drover_engine::core::effects::{
     CloseHow, CloseReason, ClusterEffects, ConnectionEffects, SlowCheck, StoreEffects, StreamEffects,
     TenantEffects, ThreadEffects,
 };
-use drover_engine::core::event::Ticket;
+use drover_engine::core::event::RequestId;
 use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::wake::Wake;
-use drover_engine::core::{Caller, ConnPhase, Destination, Mail, Migration, RefusedRequest, Request};
+use drover_engine::core::{
+    Caller, ConnPhase, Destination, EngineMessage, Migration, RefusedRequest, Request,
+};
 use drover_engine::{Cause, ConnId};
 use drover_storage::RealmId;
 use std::mem;
@@ -275,7 +277,7 @@ impl<D: Driver> TenantEffects for ShardIo<D> {
 }
 
 impl<D: Driver> StoreEffects for ShardIo<D> {
-    fn request(&mut self, ticket: Ticket, request: Request) {
+    fn request(&mut self, request_id: RequestId, request: Request) {
         let mailbox = self.shared.mailboxes[self.me].clone();
         let commit =
             matches!(request, Request::Append(_)).then(|| (self.shared.commits.clone(), Instant::now()));
@@ -285,19 +287,19 @@ impl<D: Driver> StoreEffects for ShardIo<D> {
             if let Some((commits, began)) = commit {
                 commits.observe(began.elapsed());
             }
-            mailbox.post(ShardEvent::Stored(ticket, answer))
+            mailbox.post(ShardEvent::Stored(request_id, answer))
         });
     }
 
-    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
+    fn read_for(&mut self, realm: &RealmId, request_id: RequestId, request: Request) {
         let Some(store) = self.shared.store.for_realm(realm) else {
-            self.request(ticket, request);
+            self.request(request_id, request);
             return;
         };
 
         let mailbox = self.shared.mailboxes[self.me].clone();
         request.submit(&*store, move |answer| {
-            mailbox.post(ShardEvent::Stored(ticket, answer))
+            mailbox.post(ShardEvent::Stored(request_id, answer))
         });
     }
 }
@@ -311,7 +313,7 @@ impl<D: Driver> ThreadEffects for ShardIo<D> {
         }
     }
 
-    fn post(&mut self, shard: usize, message: Mail) {
+    fn post(&mut self, shard: usize, message: EngineMessage) {
         self.shared.mailboxes[shard].post(ShardEvent::Posted(message));
     }
 
@@ -321,11 +323,11 @@ impl<D: Driver> ThreadEffects for ShardIo<D> {
         }
     }
 
-    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+    fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool {
         let mailbox = self.shared.mailboxes[self.me].clone();
         self.shared
             .offload
-            .run(move || mailbox.post(ShardEvent::Offloaded(ticket, check.run())))
+            .run(move || mailbox.post(ShardEvent::Offloaded(request_id, check.run())))
     }
 }
 
@@ -346,9 +348,9 @@ impl<D: Driver> ClusterEffects for ShardIo<D> {
         });
     }
 
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
         self.deferred
-            .push_peer_effect(PeerEffect::Call(ticket, to, request));
+            .push_peer_effect(PeerEffect::Rpc(request_id, to, request));
     }
 
     fn reply(&mut self, caller: Caller, reply: Bytes) {

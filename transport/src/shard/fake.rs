@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use drover_common::time::MonoTime;
 use drover_engine::core::effects::{CloseHow, CloseReason};
-use drover_engine::core::event::Ticket;
+use drover_engine::core::event::RequestId;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::{Answer, Request};
-use drover_engine::core::{CallError, Caller, Opening, Placement, Protocol};
+use drover_engine::core::{Caller, Opening, Placement, Protocol, RpcError};
 use drover_engine::weald::code::CodeCheck;
 use drover_engine::{Cause, ConnId, Effects, Event, Flow, Inbound, Now, Rules};
 use drover_storage::RealmId;
@@ -45,8 +45,8 @@ struct FakeSession {
 #[derive(Default)]
 pub(crate) struct Shard {
     sessions: HashMap<ConnId, FakeSession>,
-    asked: HashMap<Ticket, ConnId>,
-    tickets: u64,
+    asked: HashMap<RequestId, ConnId>,
+    pending_requests: u64,
     draining: bool,
 }
 
@@ -161,18 +161,18 @@ impl Shard {
             }
             // Pauses the connection until a store request completes, then replies and resumes it.
             ("pause", _) => {
-                let ticket = self.ticket(conn);
-                fx.request(ticket, Request::Usage(RealmId("ws:test".into())));
+                let request_id = self.request_id(conn);
+                fx.request(request_id, Request::Usage(RealmId("ws:test".into())));
                 return Flow::Pause;
             }
             ("hash", _) => {
-                let ticket = self.ticket(conn);
+                let request_id = self.request_id(conn);
                 let check = CodeCheck {
                     code: [0; 12],
                     token: [0; 16],
                     code_hash: [0; 32],
                 };
-                if !fx.offload(ticket, Box::new(check)) {
+                if !fx.offload(request_id, Box::new(check)) {
                     fx.send(conn, framed(b"busy"));
                 }
             }
@@ -213,10 +213,10 @@ impl Shard {
         Flow::Pause
     }
 
-    fn ticket(&mut self, conn: ConnId) -> Ticket {
-        self.tickets += 1;
-        self.asked.insert(Ticket(self.tickets), conn);
-        Ticket(self.tickets)
+    fn request_id(&mut self, conn: ConnId) -> RequestId {
+        self.pending_requests += 1;
+        self.asked.insert(RequestId(self.pending_requests), conn);
+        RequestId(self.pending_requests)
     }
 
     /// Sends pending flood messages of 10,000 bytes until the outbox is full.
@@ -236,9 +236,9 @@ impl Shard {
         }
     }
 
-    pub(crate) fn stored(&mut self, _: Now, ticket: Ticket, answer: Answer, fx: &mut impl Effects) {
+    pub(crate) fn stored(&mut self, _: Now, request_id: RequestId, answer: Answer, fx: &mut impl Effects) {
         assert_matches!(answer, Answer::Usage(Ok(0)));
-        if let Some(conn) = self.asked.remove(&ticket) {
+        if let Some(conn) = self.asked.remove(&request_id) {
             fx.send(conn, framed(b"stored"));
             fx.resume(conn);
         }
@@ -293,8 +293,8 @@ impl Shard {
                 }
                 self.flood(conn, fx);
             }
-            Event::Offloaded { ticket, matches } => {
-                if let Some(conn) = self.asked.remove(&ticket) {
+            Event::Offloaded { request_id, matches } => {
+                if let Some(conn) = self.asked.remove(&request_id) {
                     fx.send(conn, framed(if matches { b"match" } else { b"other" }));
                 }
             }
@@ -367,7 +367,14 @@ impl Shard {
 
     pub(crate) fn stranded(&mut self, _: Now, _: ConnId, _: &mut impl Effects) {}
 
-    pub(crate) fn called(&mut self, _: Now, _: Protocol, _: Caller, _: Bytes, _: &mut impl Effects) {}
+    pub(crate) fn on_rpc(&mut self, _: Now, _: Protocol, _: Caller, _: Bytes, _: &mut impl Effects) {}
 
-    pub(crate) fn replied(&mut self, _: Now, _: Ticket, _: Result<Bytes, CallError>, _: &mut impl Effects) {}
+    pub(crate) fn on_rpc_reply(
+        &mut self,
+        _: Now,
+        _: RequestId,
+        _: Result<Bytes, RpcError>,
+        _: &mut impl Effects,
+    ) {
+    }
 }

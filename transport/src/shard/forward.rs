@@ -23,7 +23,7 @@ use bytes::Bytes;
 use drover_engine::core::effects::ConnectionEffects as _;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
-use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Ticket};
+use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, RequestId};
 use drover_engine::{Cause, ConnId, Event, Flow};
 use std::any::Any;
 use std::mem;
@@ -39,7 +39,7 @@ pub(crate) enum PeerEffect {
         /// The protocol has paused the connection.
         is_paused: bool,
     },
-    Call(Ticket, Destination, Bytes),
+    Rpc(RequestId, Destination, Bytes),
     Reply(Caller, Bytes),
 }
 
@@ -127,12 +127,14 @@ impl<D: Driver> Turn<D> {
                 self.close_for_retry(conn, Cause::RelayStopping)
             }
             (PeerEffect::Forward { conn, .. }, _) => self.close_for_retry(conn, Cause::OwnerUnreachable),
-            (PeerEffect::Call(ticket, to, request), Some(forwarder)) => forwarder.call(ticket, to, request),
-            (PeerEffect::Call(ticket, ..), None) => {
+            (PeerEffect::Rpc(request_id, to, request), Some(forwarder)) => {
+                forwarder.rpc(request_id, to, request)
+            }
+            (PeerEffect::Rpc(request_id, ..), None) => {
                 // Report the failure through the mailbox and not directly, so that a protocol that retries at once
                 // cannot keep the turn from ending.
                 self.mailbox
-                    .post(ShardEvent::Cluster(ClusterEvent::Unreachable(ticket)));
+                    .post(ShardEvent::Cluster(ClusterEvent::Unreachable(request_id)));
             }
             (PeerEffect::Reply(caller, reply), Some(forwarder)) => forwarder.reply(caller, Some(reply)),
             (PeerEffect::Reply(..), None) => {}
@@ -148,19 +150,21 @@ impl<D: Driver> Turn<D> {
         for event in forwarder.posted(message, &mut self.io) {
             match event {
                 PeerEvent::Orphaned(conn) => self.close_for_retry(conn, Cause::OwnerUnreachable),
-                PeerEvent::Called {
+                PeerEvent::RpcReceived {
                     protocol,
                     slot,
                     caller,
                     request,
                 } => {
                     if self.serves(slot) {
-                        self.shard.called(now, protocol, caller, request, &mut self.io);
+                        self.shard.on_rpc(now, protocol, caller, request, &mut self.io);
                     } else if let Some(forwarder) = &mut self.forwarder {
                         forwarder.reply(caller, None);
                     }
                 }
-                PeerEvent::Replied(ticket, reply) => self.shard.replied(now, ticket, reply, &mut self.io),
+                PeerEvent::Replied(request_id, reply) => {
+                    self.shard.on_rpc_reply(now, request_id, reply, &mut self.io)
+                }
             }
             self.run_deferred();
         }

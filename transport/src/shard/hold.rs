@@ -149,9 +149,9 @@ mod tests {
 
     const BUDGET_MS: u64 = 5;
 
-    fn conn(slot: u64) -> ConnId {
+    fn conn(index: u64) -> ConnId {
         ConnId {
-            slot: slot as u32,
+            index: index as u32,
             generation: 0,
         }
     }
@@ -245,8 +245,8 @@ mod tests {
     #[test]
     fn a_turn_releases_a_limited_number_unless_they_are_overdue() {
         let mut hold = under_pressure(BUDGET_MS, 1.0);
-        for slot in (0..200).flat_map(|slot| [slot; 2]) {
-            hold.offer(conn(slot), &Bytes::new(), MonoTime::from_ms(10));
+        for index in (0..200).flat_map(|index| [index; 2]) {
+            hold.offer(conn(index), &Bytes::new(), MonoTime::from_ms(10));
         }
         let mut turn = |now| (0..).map_while(|n| hold.take_due(now, n)).count();
         let due_at = MonoTime::from_ms(10) + BUDGET_MS;

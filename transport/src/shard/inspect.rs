@@ -65,7 +65,7 @@ impl<D: Driver> Turn<D> {
         match inspection {
             Inspection::Rank(rank) => self.rank(rank),
             Inspection::Close(id, protocols, reply) => {
-                let is_there = self.io.conns.get(id).is_some() && self.meter(id.slot, &protocols).is_some();
+                let is_there = self.io.conns.get(id).is_some() && self.meter(id.index, &protocols).is_some();
                 if is_there {
                     self.close_for_retry(id, Cause::ClosedByOperator);
                 }
@@ -80,10 +80,7 @@ impl<D: Driver> Turn<D> {
     fn meter(&self, index: u32, protocols: &[Protocol]) -> Option<&Meter> {
         let meter = self.io.meters.0.get(index as usize)?;
         // `speaks` looks only at the index, so any generation will do.
-        let protocol = self.shard.speaks(ConnId {
-            slot: index,
-            generation: 0,
-        });
+        let protocol = self.shard.speaks(ConnId { index, generation: 0 });
         (meter.carrier.is_some() && protocols.contains(&protocol)).then_some(meter)
     }
 
@@ -101,7 +98,7 @@ impl<D: Driver> Turn<D> {
     fn rank(&mut self, mut rank: Rank) {
         if let Some(realm) = &rank.query.realm {
             let ids = self.shard.connections_of(realm);
-            self.offer_all(&mut rank, ids.into_iter().map(|id| id.slot));
+            self.offer_all(&mut rank, ids.into_iter().map(|id| id.index));
         } else {
             let from = rank.next_index;
             // The meters have the same indexes as the connections.

@@ -21,8 +21,8 @@ use crate::shard::migration::MigratingConn;
 use crossbeam::queue::SegQueue;
 use drover_common::wake_queue::WakeQueue;
 use drover_engine::core::Answer;
-use drover_engine::core::Mail;
-use drover_engine::core::event::Ticket;
+use drover_engine::core::EngineMessage;
+use drover_engine::core::event::RequestId;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,11 +35,11 @@ const EVENTS_MAX: usize = 1024;
 /// What can be posted to a shard.
 pub(crate) enum ShardEvent {
     /// A store request has completed.
-    Stored(Ticket, Answer),
+    Stored(RequestId, Answer),
     /// An invite code was hashed and compared; `true` if it matches.
-    Offloaded(Ticket, bool),
-    /// Mail from another shard or from the operator API.
-    Posted(Mail),
+    Offloaded(RequestId, bool),
+    /// Engine message from another shard or from the operator API.
+    Posted(EngineMessage),
     /// A connection that migrates from another shard.
     MigratingConn(Box<MigratingConn>),
     /// A message for the multiplexer with this index.
@@ -144,7 +144,7 @@ mod tests {
 
     fn number(event: &ShardEvent) -> u64 {
         match event {
-            ShardEvent::Offloaded(ticket, _) => ticket.0,
+            ShardEvent::Offloaded(request_id, _) => request_id.0,
             _ => panic!("another event"),
         }
     }
@@ -158,7 +158,7 @@ mod tests {
                 let mailbox = mailbox.clone();
                 std::thread::spawn(move || {
                     for n in 0..EACH {
-                        mailbox.post(ShardEvent::Offloaded(Ticket(poster << 32 | n), true));
+                        mailbox.post(ShardEvent::Offloaded(RequestId(poster << 32 | n), true));
                     }
                 })
             })

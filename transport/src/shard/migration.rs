@@ -47,7 +47,7 @@ impl<D: Driver> Turn<D> {
             .io
             .meters
             .0
-            .get(id.slot as usize)
+            .get(id.index as usize)
             .copied()
             .unwrap_or_default();
         let Some(mut conn) = self.io.remove(id) else {

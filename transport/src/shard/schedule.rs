@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     const ID: ConnId = ConnId {
-        slot: 0,
+        index: 0,
         generation: 0,
     };
 

@@ -27,11 +27,11 @@ impl<T> Slab<T> {
     pub(crate) fn next_id(&self) -> ConnId {
         match self.free.last() {
             Some(index) => ConnId {
-                slot: *index,
+                index: *index,
                 generation: self.entries[*index as usize].generation,
             },
             None => ConnId {
-                slot: self.entries.len() as u32,
+                index: self.entries.len() as u32,
                 generation: 0,
             },
         }
@@ -49,7 +49,7 @@ impl<T> Slab<T> {
 
     #[inline]
     pub(crate) fn get_mut(&mut self, id: ConnId) -> Option<&mut T> {
-        match self.entries.get_mut(id.slot as usize) {
+        match self.entries.get_mut(id.index as usize) {
             Some(entry) if entry.generation == id.generation => entry.value.as_deref_mut(),
             _ => None,
         }
@@ -57,7 +57,7 @@ impl<T> Slab<T> {
 
     #[inline]
     pub(crate) fn get(&self, id: ConnId) -> Option<&T> {
-        match self.entries.get(id.slot as usize) {
+        match self.entries.get(id.index as usize) {
             Some(entry) if entry.generation == id.generation => entry.value.as_deref(),
             _ => None,
         }
@@ -67,20 +67,20 @@ impl<T> Slab<T> {
     pub(crate) fn id_at(&self, index: u32) -> Option<ConnId> {
         let entry = self.entries.get(index as usize)?;
         entry.value.is_some().then_some(ConnId {
-            slot: index,
+            index,
             generation: entry.generation,
         })
     }
 
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<T>> {
-        let entry = self.entries.get_mut(id.slot as usize)?;
+        let entry = self.entries.get_mut(id.index as usize)?;
         if entry.generation != id.generation {
             return None;
         }
         let value = entry.value.take()?;
 
         entry.generation = entry.generation.wrapping_add(1);
-        self.free.push(id.slot);
+        self.free.push(id.index);
         Some(value)
     }
 
@@ -88,7 +88,7 @@ impl<T> Slab<T> {
     pub(crate) fn next_ids(&self, cursor: &mut u32, count: usize) -> Vec<ConnId> {
         let indexes = (*cursor..self.entries.len() as u32).chain(0..*cursor);
         let ids = Vec::from_iter(indexes.filter_map(|index| self.id_at(index)).take(count));
-        *cursor = ids.last().map_or(0, |last| last.slot + 1);
+        *cursor = ids.last().map_or(0, |last| last.index + 1);
         ids
     }
 
@@ -110,7 +110,7 @@ mod tests {
         let first = slab.insert("a");
         assert_eq!(slab.remove(first).as_deref(), Some(&"a"));
         let second = slab.insert("b");
-        assert_eq!(first.slot, second.slot);
+        assert_eq!(first.index, second.index);
         assert!(slab.get_mut(first).is_none());
         assert!(slab.remove(first).is_none());
         assert_eq!(slab.get_mut(second), Some(&mut "b"));

@@ -132,7 +132,7 @@ impl<D: Driver> Sockets<D> {
         match released {
             Released::Stream(stream) => {
                 let socket = self.driver.adopt(stream)?;
-                if let Err(error) = self.driver.watch(socket, conn.slot) {
+                if let Err(error) = self.driver.watch(socket, conn.index) {
                     self.driver.close(socket);
                     return Err(error);
                 }

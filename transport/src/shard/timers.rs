@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn deadlines_come_due_in_order() {
-        let conn = |slot| ConnId { slot, generation: 0 };
+        let conn = |index| ConnId { index, generation: 0 };
         let mut timers = Timers::default();
         timers.start(Deadline::Handshake, MonoTime::from_ms(10_000), conn(1));
         timers.start(Deadline::Linger, MonoTime::from_ms(1_000), conn(2));

@@ -436,14 +436,14 @@ impl<D: Driver> Turn<D> {
         let mut until = None;
         while let Some(event) = self.events.pop() {
             match event {
-                ShardEvent::Stored(ticket, answer) => {
+                ShardEvent::Stored(request_id, answer) => {
                     self.io.commits_in_flight -= usize::from(matches!(answer, Answer::Append(_)));
-                    self.shard.stored(now, ticket, answer, &mut self.io);
+                    self.shard.stored(now, request_id, answer, &mut self.io);
                 }
                 // An invite code has been hashed on another thread and compared with the stored hash.
-                ShardEvent::Offloaded(ticket, matches) => {
+                ShardEvent::Offloaded(request_id, matches) => {
                     self.shard
-                        .handle(now, Event::Offloaded { ticket, matches }, &mut self.io);
+                        .handle(now, Event::Offloaded { request_id, matches }, &mut self.io);
                 }
                 ShardEvent::Posted(message) => self.shard.handle(now, Event::Posted(message), &mut self.io),
                 ShardEvent::MigratingConn(migrant) => self.migrate_in(*migrant),

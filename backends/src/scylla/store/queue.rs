@@ -32,7 +32,7 @@ const UNANSWERED_MAX: u32 = 1 << 28;
 const READERS: usize = 128;
 
 /// The most lookups that run at once for connections whose workspace is not known yet.
-const STRANGERS_LOOKUPS_MAX: usize = 1024;
+const UNAUTHENTICATED_LOOKUPS_MAX: usize = 1024;
 /// The most names that those lookups read at once in common places. A client that is not yet authenticated can name
 /// hundreds of groups, and checking them must not keep the database from other work.
 const COMMON_NAMES_MAX: usize = 32;
@@ -61,7 +61,7 @@ pub(super) struct Queue {
     _further: Vec<Thread>,
     /// How many requests without a realm were started. The count picks the next one's thread, round robin.
     started: AtomicUsize,
-    strangers_lookups: Semaphore,
+    unauthenticated_lookups: Semaphore,
     common_names: Semaphore,
     pub(super) last_failure: LastFailure,
 }
@@ -108,7 +108,7 @@ impl Queue {
             threads: runtimes.map(ThreadQueue::new).collect(),
             _further: further,
             started: AtomicUsize::new(0),
-            strangers_lookups: Semaphore::new(STRANGERS_LOOKUPS_MAX),
+            unauthenticated_lookups: Semaphore::new(UNAUTHENTICATED_LOOKUPS_MAX),
             common_names: Semaphore::new(COMMON_NAMES_MAX),
             last_failure: LastFailure::new(),
         }
@@ -138,8 +138,8 @@ impl Queue {
     }
 
     /// Runs `read` for each of `names`, on behalf of a connection whose workspace is not known yet. Such a lookup uses
-    /// no tenant's shares, since it would then wait for other strangers' that hang. Its shard limits how many there are.
-    pub(super) fn look_up_for_stranger<N, T, F>(
+    /// no tenant's shares, since it would then wait for other such lookups that hang. Its shard limits how many there are.
+    pub(super) fn look_up_unauthenticated<N, T, F>(
         self: &Arc<Self>,
         names: Vec<N>,
         done: Done<Vec<T>>,
@@ -151,7 +151,7 @@ impl Queue {
     {
         let queue = self.clone();
         self.start_read(self.next_thread(), done, async move {
-            let _running = queue.strangers_lookups.acquire().await;
+            let _running = queue.unauthenticated_lookups.acquire().await;
             let own_names = Semaphore::new(OWN_NAMES_MAX);
 
             let reads = names.into_iter().map(|name| async {

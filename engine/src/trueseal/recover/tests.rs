@@ -8,7 +8,8 @@ use crate::core::effects::{
 use crate::core::outbox::{Capacity, MESSAGES_MAX, Outbound};
 use crate::core::wake::Wake;
 use crate::core::{
-    Answer, Cause, CloseHow, CloseReason, ConnId, Mail, Migration, Now, Opening, Peer, Request, Rules, Ticket,
+    Answer, Cause, CloseHow, CloseReason, ConnId, EngineMessage, Migration, Now, Opening, Peer, Request,
+    RequestId, Rules,
 };
 use bytes::Bytes;
 use drover_common::time::{MonoTime, WallTime};
@@ -29,7 +30,7 @@ const OTHER: Key = Key([2; 32]);
 struct Recorder {
     sent: Vec<(ConnId, Bytes)>,
     closed: Vec<ConnId>,
-    requests: VecDeque<(Ticket, Request)>,
+    requests: VecDeque<(RequestId, Request)>,
 }
 
 impl ConnectionEffects for Recorder {
@@ -78,19 +79,19 @@ impl StreamEffects for Recorder {}
 impl TenantEffects for Recorder {}
 
 impl StoreEffects for Recorder {
-    fn request(&mut self, ticket: Ticket, request: Request) {
-        self.requests.push_back((ticket, request));
+    fn request(&mut self, request_id: RequestId, request: Request) {
+        self.requests.push_back((request_id, request));
     }
 }
 
 impl ThreadEffects for Recorder {
     fn migrate(&mut self, _: ConnId, _: usize, _: Box<Migration>) {}
 
-    fn post(&mut self, _: usize, _: Mail) {}
+    fn post(&mut self, _: usize, _: EngineMessage) {}
 
     fn wake(&mut self, _: Vec<Wake>) {}
 
-    fn offload(&mut self, _: Ticket, _: Box<dyn SlowCheck>) -> bool {
+    fn offload(&mut self, _: RequestId, _: Box<dyn SlowCheck>) -> bool {
         false
     }
 }
@@ -138,7 +139,7 @@ impl Shard {
     fn open(&mut self, device: Option<Key>) -> ConnId {
         self.connections += 1;
         let conn = ConnId {
-            slot: self.connections,
+            index: self.connections,
             generation: 0,
         };
         let mut opening = Opening::from(Peer { source: "".into() });
@@ -173,9 +174,9 @@ impl Shard {
     fn settle(&mut self) {
         self.end_turn();
         while !self.rules.drained() {
-            if let Some((ticket, request)) = self.fx.requests.pop_back() {
+            if let Some((request_id, request)) = self.fx.requests.pop_back() {
                 let answer = self.execute(request);
-                self.rules.stored(NOW, ticket, answer, &mut self.fx);
+                self.rules.stored(NOW, request_id, answer, &mut self.fx);
             } else {
                 assert_eq!(
                     self.rules.next_wake(),
@@ -252,9 +253,9 @@ fn every_use_of_an_inbox_notices_that_it_is_missing() {
 fn a_commit_with_a_mismatched_answer_has_an_unknown_outcome() {
     for senseless in [Answer::Append(Vec::new()), Answer::Head(Ok(None))] {
         let (mut shard, [pusher, reader, _]) = busy();
-        let (ticket, request) = shard.fx.requests.pop_back().expect("the commit");
+        let (request_id, request) = shard.fx.requests.pop_back().expect("the commit");
         shard.execute(request);
-        shard.rules.stored(NOW, ticket, senseless, &mut shard.fx);
+        shard.rules.stored(NOW, request_id, senseless, &mut shard.fx);
         shard.settle();
         assert_eq!(
             shard.frames(pusher),
@@ -284,9 +285,9 @@ fn a_sweep_loads_many_inboxes_at_once_and_reports_once_although_one_is_dropped()
     while !shard.fx.requests.is_empty() {
         assert!(shard.rules.outgoing[0].sweep.is_empty());
         rounds.push(shard.fx.requests.len());
-        for (ticket, request) in std::mem::take(&mut shard.fx.requests) {
+        for (request_id, request) in std::mem::take(&mut shard.fx.requests) {
             let answer = shard.execute(request);
-            shard.rules.stored(later, ticket, answer, &mut shard.fx);
+            shard.rules.stored(later, request_id, answer, &mut shard.fx);
         }
         shard.rules.recover(later, &mut shard.fx);
     }

@@ -1,6 +1,6 @@
 //! A connection's progress in searching the id files for the originals of its frames.
 
-use crate::core::Ticket;
+use crate::core::RequestId;
 use crate::weald::ids::GroupIdx;
 use bytes::Bytes;
 use drover_storage::stream::Kind;
@@ -45,7 +45,7 @@ pub(crate) enum SearchStage {
     /// The parked frame needs a search, which starts at the end of the turn.
     Due(Sought),
     /// The files or the store have been asked.
-    Asked(Ticket),
+    Asked(RequestId),
 }
 
 /// The searches for a connection's parked frame, and for those that have been read behind it.

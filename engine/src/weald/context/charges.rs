@@ -9,7 +9,7 @@ use crate::weald::metrics::Limit;
 use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
-use crate::weald::realm::terms::control_limit;
+use crate::weald::realm::tenant_policy::control_limit;
 use crate::weald::refusal::Refusal;
 use drover_common::shares::{may_take_more, must_leave};
 use drover_storage::space::RESERVE_BYTES;
@@ -32,7 +32,7 @@ impl Env {
     /// Checks that `bytes` fit the workspace's limit on incoming bytes in this minute. It does not count them: the
     /// caller adds them to `realm.ingress`.
     pub(crate) fn require_ingress(&self, realm: &Realm, bytes: u64, purpose: Purpose) -> Result<(), Refusal> {
-        let own_limit = realm.terms.ingress_bytes_per_minute;
+        let own_limit = realm.tenant_policy.ingress_bytes_per_minute;
         let Some(limit) = own_limit.or(self.config.workspace_ingress_bytes_per_minute) else {
             return Ok(());
         };
@@ -67,7 +67,7 @@ impl Env {
         let growth = footprint.growth(commit);
 
         // If the log has a limit, control records get a separate one of that size, and share its error code.
-        let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
+        let log_limit = realm.tenant_policy.log_bytes.or(self.config.max_log_bytes);
         let limit = control_limit(log_limit, self.config.workspace_control_bytes);
         // A write that helps to delete data or to remove a device, as `purpose` tells, may exceed the limit a little.
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {

@@ -21,7 +21,7 @@ impl Origin {
         Self {
             shard: Self::OTHER_NODE,
             conn: ConnId {
-                slot: bits as u32,
+                index: bits as u32,
                 generation: (bits >> 32) as u32,
             },
         }
@@ -29,8 +29,8 @@ impl Origin {
 
     /// The inverse of [`Self::of_call`].
     pub(crate) fn caller(self) -> Option<Caller> {
-        let ConnId { slot, generation } = self.conn;
-        (self.shard == Self::OTHER_NODE).then_some(Caller(u64::from(generation) << 32 | u64::from(slot)))
+        let ConnId { index, generation } = self.conn;
+        (self.shard == Self::OTHER_NODE).then_some(Caller(u64::from(generation) << 32 | u64::from(index)))
     }
 }
 

@@ -5,7 +5,7 @@
 //! those of its neighbours fail. Such reads therefore wait on the shard, and only a workspace's share is at the store
 //! at a time. No read is refused here, but a workspace whose queue is long gets no new connections.
 
-use crate::core::{Effects, Request, Ticket};
+use crate::core::{Effects, Request, RequestId};
 use crate::weald::ids::{RealmIdx, Table};
 use drover_common::shares::{Bounds, Shares};
 use drover_storage::RealmId;
@@ -29,21 +29,27 @@ pub(crate) struct StoreQueue {
     pub(crate) is_shared: bool,
     /// The id of each of the shard's workspaces, by which the store knows whose read it gets.
     pub(crate) realm_ids: Table<RealmIdx, RealmId>,
-    shares: Shares<RealmIdx, (Ticket, Request)>,
+    shares: Shares<RealmIdx, (RequestId, Request)>,
     /// The workspace of each request that is at the store.
-    in_flight: HashMap<Ticket, RealmIdx>,
+    in_flight: HashMap<RequestId, RealmIdx>,
 }
 
 impl StoreQueue {
     /// Sends the request to the store, now or when it is the workspace's turn.
-    pub(crate) fn submit(&mut self, realm: RealmIdx, ticket: Ticket, request: Request, fx: &mut dyn Effects) {
-        self.shares.push(realm, (ticket, request));
+    pub(crate) fn submit(
+        &mut self,
+        realm: RealmIdx,
+        request_id: RequestId,
+        request: Request,
+        fx: &mut dyn Effects,
+    ) {
+        self.shares.push(realm, (request_id, request));
         self.send_next(fx);
     }
 
     /// Frees the place of a request that the store has answered. Does nothing if the request was not submitted here.
-    pub(crate) fn answered(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
-        if let Some(realm) = self.in_flight.remove(&ticket) {
+    pub(crate) fn answered(&mut self, request_id: RequestId, fx: &mut dyn Effects) {
+        if let Some(realm) = self.in_flight.remove(&request_id) {
             self.shares.release(&realm, 1);
             self.send_next(fx);
         }
@@ -56,10 +62,10 @@ impl StoreQueue {
 
     fn send_next(&mut self, fx: &mut dyn Effects) {
         let bounds = if self.is_shared { ON_DATABASE } else { ON_DISK };
-        while let Some((realm, (ticket, request))) = self.shares.pop_within(bounds) {
+        while let Some((realm, (request_id, request))) = self.shares.pop_within(bounds) {
             self.shares.take(&realm, 1);
-            self.in_flight.insert(ticket, realm);
-            fx.read_for(&self.realm_ids[realm], ticket, request);
+            self.in_flight.insert(request_id, realm);
+            fx.read_for(&self.realm_ids[realm], request_id, request);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::weald::context::{Context, Operation};
 use crate::weald::metrics::Limit;
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
-use crate::weald::realm::terms::too_many_devices;
+use crate::weald::realm::tenant_policy::too_many_devices;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;

@@ -18,7 +18,7 @@ use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::chain::{Acceptance, GenesisGate, Head, Probation, Rotation};
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::records::{Grant, InviteState, Transparency, VoidReason};
-use crate::weald::realm::terms::Intent;
+use crate::weald::realm::tenant_policy::Intent;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
@@ -514,7 +514,7 @@ impl Operation for Publication {
         // A read-only workspace may still remove devices.
         let is_removal = acceptance.is_removal(&publication.set, realm.chain.head.as_ref());
         let intent = if is_removal { Intent::Read } else { Intent::Write };
-        if let Some(refusal) = realm.terms.state.refusal(intent) {
+        if let Some(refusal) = realm.tenant_policy.state.refusal(intent) {
             cx.respond(publication.origin, Err(refusal));
             return;
         }

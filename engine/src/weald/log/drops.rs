@@ -25,9 +25,9 @@ pub(crate) use anchors::{
 
 use super::parts::Parts;
 use super::{Log, Pending};
-use crate::core::event::{ConnId, Ticket};
+use crate::core::event::{ConnId, RequestId};
 use crate::core::outbox::Outbound;
-use crate::core::{Effects, Track, store};
+use crate::core::{Effects, PipelineId, store};
 use crate::weald::connection::{Member, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::{GroupIdx, RealmIdx};
@@ -92,9 +92,9 @@ struct RunningDrop {
     /// Whether `progress` is the record that an earlier DROP with this checkpoint has stored.
     is_repeat: bool,
     stage: Stage,
-    /// The ticket of this DROP's latest store read. An answer with another ticket belongs to an earlier DROP of the
+    /// The request id of this DROP's latest store read. An answer with another request id belongs to an earlier DROP of the
     /// group, and is ignored.
-    ticket: Ticket,
+    request_id: RequestId,
     /// Connections whose DROP or RECON for the same group is parked until this DROP ends.
     waiting: Vec<ConnId>,
     /// Set if the realm has left memory. This DROP then does nothing more. The group's next DROP can start once the
@@ -120,7 +120,7 @@ pub(crate) struct Drops {
 /// keep).
 #[derive(Debug)]
 pub(crate) struct AnchorCommit {
-    pub(crate) ticket: Ticket,
+    pub(crate) request_id: RequestId,
     pub(crate) group: GroupIdx,
     pub(crate) partition: Partition,
     pub(crate) generation: Generation,
@@ -287,7 +287,7 @@ impl Log {
         // The anchors of earlier DROPs must be kept too, so the first stage loads them.
         let partition = anchors_partition(&member.realm.id, &request.group);
         member.session.waiting = Waiting::Working;
-        let ticket = self.tickets.issue(Pending::Drop { group });
+        let request_id = self.pending_requests.issue(Pending::Drop { group });
         let run = RunningDrop {
             conn: member.conn,
             message: message.clone(),
@@ -302,20 +302,24 @@ impl Log {
             },
             is_repeat: false,
             stage: Stage::Anchors,
-            ticket,
+            request_id,
             waiting: Vec::new(),
             abandoned: false,
         };
         self.drops.runs.insert(group, run);
-        self.store_queue
-            .submit(member.realm.index, ticket, store::Request::Load(partition), fx);
+        self.store_queue.submit(
+            member.realm.index,
+            request_id,
+            store::Request::Load(partition),
+            fx,
+        );
         None
     }
 
     /// Advances a group's DROP with the store's answer to its current stage, or with the refusal of its commit.
     pub(crate) fn drop_stored(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         group: GroupIdx,
         answer: Result<store::Answer, Refusal>,
         env: &Env,
@@ -324,7 +328,7 @@ impl Log {
         let Some(mut run) = self.drops.runs.remove(&group) else {
             return;
         };
-        if run.ticket != ticket {
+        if run.request_id != request_id {
             self.drops.runs.insert(group, run); // the answer belongs to an earlier DROP of the group
             return;
         }
@@ -453,11 +457,11 @@ impl Log {
         }
     }
 
-    /// Adds a track's queued deletions to its batch that is being submitted, and subtracts their bytes from their
+    /// Adds a pipeline's queued deletions to its batch that is being submitted, and subtracts their bytes from their
     /// realms' log usage.
     pub(crate) fn add_deletions<W>(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         parts: &mut Parts,
         realms: &mut RealmTable<W>,
         loads: &Loads,
@@ -465,9 +469,10 @@ impl Log {
     ) -> Vec<Part> {
         let mut deletions = Vec::new();
         let mut room = DELETES_PER_COMMIT;
-        let is_on_track = |group: &GroupIdx| Track::of(self.groups[*group].realm, &env.placement) == track;
+        let is_on_pipeline =
+            |group: &GroupIdx| PipelineId::of(self.groups[*group].realm, &env.placement) == pipeline;
         while room > 0
-            && let Some(at) = self.drops.queue.iter().position(is_on_track)
+            && let Some(at) = self.drops.queue.iter().position(is_on_pipeline)
             && let Some(group_idx) = self.drops.queue.remove(at)
         {
             let Some(RunningDrop {
@@ -600,7 +605,7 @@ impl Log {
     /// stays in `stage` until the commit has ended.
     fn commit_anchors(&mut self, group: GroupIdx, mut run: RunningDrop, stage: Stage, writes: Vec<Write>) {
         self.drops.commits.push_back(AnchorCommit {
-            ticket: run.ticket,
+            request_id: run.request_id,
             group,
             partition: run.partition.clone(),
             generation: run.generation,
@@ -620,12 +625,12 @@ impl Log {
         request: store::Request,
         fx: &mut dyn Effects,
     ) {
-        let ticket = self.tickets.issue(Pending::Drop { group });
+        let request_id = self.pending_requests.issue(Pending::Drop { group });
         run.stage = stage;
-        run.ticket = ticket;
+        run.request_id = request_id;
         self.drops.runs.insert(group, run);
         self.store_queue
-            .submit(self.groups[group].realm, ticket, request, fx);
+            .submit(self.groups[group].realm, request_id, request, fx);
     }
 
     fn end_run(&mut self, group: GroupIdx, run: RunningDrop, ending: Ending) {

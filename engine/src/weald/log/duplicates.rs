@@ -7,7 +7,7 @@
 use super::indexes::filing::Occasion;
 use super::{Log, Pending};
 use crate::core::index::Index;
-use crate::core::{ConnId, Connections, Effects, Request, Ticket};
+use crate::core::{ConnId, Connections, Effects, Request, RequestId};
 use crate::weald::connection::{
     Finding, Member, Search, SearchStage, Searches, Session, Sought, sent_envelope,
 };
@@ -34,10 +34,10 @@ pub(super) enum Original {
 }
 
 impl Session {
-    /// The session's searches, if they have been waiting for the answer with this ticket.
-    fn answered_searches(&mut self, ticket: Ticket) -> Option<&mut Searches> {
+    /// The session's searches, if they have been waiting for the answer with this request id.
+    fn answered_searches(&mut self, request_id: RequestId) -> Option<&mut Searches> {
         let searches = self.read_ahead.as_mut()?.searches.as_mut()?;
-        if searches.stage != SearchStage::Asked(ticket) {
+        if searches.stage != SearchStage::Asked(request_id) {
             return None;
         }
         searches.stage = SearchStage::Idle;
@@ -112,9 +112,12 @@ impl Log {
                 };
                 let stream = self.groups[search.sought.group].stream_name(search.sought.kind);
                 let request = Request::Index { stream, from, max: 1 };
-                let ticket = self.tickets.issue(Pending::Candidate { conn: member.conn });
-                self.store_queue.submit(member.realm.index, ticket, request, fx);
-                searches.stage = SearchStage::Asked(ticket);
+                let request_id = self
+                    .pending_requests
+                    .issue(Pending::Candidate { conn: member.conn });
+                self.store_queue
+                    .submit(member.realm.index, request_id, request, fx);
+                searches.stage = SearchStage::Asked(request_id);
                 searches.findings.push_front((search, Finding::Candidates(seqs)));
             }
             None => {
@@ -166,10 +169,10 @@ impl Log {
                     .index_counts
                     .searches
                     .fetch_add(searches.len() as u64, Relaxed);
-                let ticket = self.tickets.issue(Pending::Search { conn, searches });
+                let request_id = self.pending_requests.issue(Pending::Search { conn, searches });
                 let request = Request::Ids(files.task(Job::Find(prefixes)));
-                self.store_queue.submit(realm, ticket, request, fx);
-                *stage = SearchStage::Asked(ticket);
+                self.store_queue.submit(realm, request_id, request, fx);
+                *stage = SearchStage::Asked(request_id);
             }
         }
     }
@@ -189,12 +192,12 @@ impl Log {
     pub(crate) fn files_searched(
         &mut self,
         member: &mut Member<'_>,
-        ticket: Ticket,
+        request_id: RequestId,
         results: impl Iterator<Item = (Search, Result<Vec<u64>, Fault>)>,
         env: &Env,
         fx: &mut dyn Effects,
     ) -> bool {
-        let Some(searches) = member.session.answered_searches(ticket) else {
+        let Some(searches) = member.session.answered_searches(request_id) else {
             return false;
         };
 
@@ -238,12 +241,12 @@ impl Log {
 pub(crate) fn candidate_read(
     sessions: &mut Connections<Session>,
     conn: ConnId,
-    ticket: Ticket,
+    request_id: RequestId,
     result: Result<Vec<IndexEntry>, StoreError>,
 ) {
     let searches = sessions
         .get_mut(conn)
-        .and_then(|session| session.answered_searches(ticket));
+        .and_then(|session| session.answered_searches(request_id));
     let Some((search, finding)) = searches.and_then(|searches| searches.findings.front_mut()) else {
         return;
     };

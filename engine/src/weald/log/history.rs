@@ -172,7 +172,7 @@ impl Log {
         };
 
         self.history.take(&realm, places);
-        let ticket = self.tickets.issue(pending);
+        let request_id = self.pending_requests.issue(pending);
 
         if request.stream.kind == Kind::HANDSHAKES
             && let Waiting::Replay(replay) = &session.waiting
@@ -181,12 +181,12 @@ impl Log {
             let cached = &mut self.groups[replay.group].cached_handshakes;
             let page = cached.page(seq, records_max, bytes_max, env.now.mono);
             if !page.is_empty() {
-                self.cached_pages.push((ticket, page));
+                self.cached_pages.push((request_id, page));
                 return;
             }
         }
         let realm_id = &self.store_queue.realm_ids[realm];
-        fx.read_for(realm_id, ticket, request.into_read(bytes_max));
+        fx.read_for(realm_id, request_id, request.into_read(bytes_max));
     }
 
     /// Stops counting a read of history against its workspace's share, because the store has answered it.

@@ -12,7 +12,7 @@ pub(super) mod turns;
 
 use super::{Log, Pending};
 use crate::core::index::{Evicted, Index};
-use crate::core::{Answer, ConnId, Effects, Request, Ticket};
+use crate::core::{Answer, ConnId, Effects, Request, RequestId};
 use crate::weald::connection::Member;
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
@@ -139,20 +139,20 @@ impl Log {
             (Need::Page(Evicted(from)), _) => Request::Index { stream, from, max },
             _ => {
                 let mut turn = None;
-                let (ticket, step) = self.request_page(group, kind, 0, &mut turn, env, fx);
-                self.turns.carry(turn, ticket);
+                let (request_id, step) = self.request_page(group, kind, 0, &mut turn, env, fx);
+                self.turns.carry(turn, request_id);
                 self.groups[group].reads.push(IndexRead {
                     waiters: vec![member.conn],
                     step,
-                    ..IndexRead::new(kind, need, ticket)
+                    ..IndexRead::new(kind, need, request_id)
                 });
                 return;
             }
         };
-        let ticket = self.request_index(group, request, fx);
+        let request_id = self.request_index(group, request, fx);
         self.groups[group].reads.push(IndexRead {
             waiters: vec![member.conn],
-            ..IndexRead::new(kind, need, ticket)
+            ..IndexRead::new(kind, need, request_id)
         });
     }
 
@@ -164,17 +164,17 @@ impl Log {
         from: u64,
         max: usize,
         fx: &mut dyn Effects,
-    ) -> Ticket {
+    ) -> RequestId {
         let stream = self.groups[group].stream_name(kind);
         self.request_index(group, Request::Index { stream, from, max }, fx)
     }
 
     /// Queues a read whose answer goes to [`Self::index_read`].
-    fn request_index(&mut self, group: GroupIdx, request: Request, fx: &mut dyn Effects) -> Ticket {
-        let ticket = self.tickets.issue(Pending::Index { group });
+    fn request_index(&mut self, group: GroupIdx, request: Request, fx: &mut dyn Effects) -> RequestId {
+        let request_id = self.pending_requests.issue(Pending::Index { group });
         self.store_queue
-            .submit(self.groups[group].realm, ticket, request, fx);
-        ticket
+            .submit(self.groups[group].realm, request_id, request, fx);
+        request_id
     }
 
     /// Takes the store's answer to an index read. A whole index takes one answer per page. After a read's last answer,
@@ -182,7 +182,7 @@ impl Log {
     /// an import of the realm, and otherwise 0.
     pub(crate) fn index_read(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         group: GroupIdx,
         answer: Answer,
         restored_seq: u64,
@@ -197,9 +197,9 @@ impl Log {
         }
 
         let state = &mut self.groups[group];
-        let mut turn = self.turns.answered(ticket);
+        let mut turn = self.turns.answered(request_id);
         // The read is gone if the realm was dropped meanwhile.
-        let Some(at) = state.reads.iter().position(|read| read.ticket == ticket) else {
+        let Some(at) = state.reads.iter().position(|read| read.request_id == request_id) else {
             self.end_turn(turn, env, fx);
             return None;
         };
@@ -255,9 +255,9 @@ impl Log {
             }
         };
 
-        if let Progress::Asked(ticket) = progress {
-            read.ticket = ticket;
-            self.turns.carry(turn, ticket);
+        if let Progress::Asked(request_id) = progress {
+            read.request_id = request_id;
+            self.turns.carry(turn, request_id);
             self.groups[group].reads.push(read);
             return None;
         }
@@ -318,13 +318,13 @@ impl Log {
         let loaded = group.stream(kind);
         *loaded = Loaded::Head(loaded.head());
 
-        let Some(ticket) = self.discard_files(group_idx, kind, env, fx) else {
+        let Some(request_id) = self.discard_files(group_idx, kind, env, fx) else {
             return false;
         };
         self.groups[group_idx].reads.push(IndexRead {
             waiters: vec![conn],
             may_file: !is_lost_again,
-            ..IndexRead::new(kind, Need::Index, ticket)
+            ..IndexRead::new(kind, Need::Index, request_id)
         });
         true
     }
@@ -336,7 +336,7 @@ impl Log {
         kind: Kind,
         env: &Env,
         fx: &mut dyn Effects,
-    ) -> Option<Ticket> {
+    ) -> Option<RequestId> {
         let files = env.directory.id_files.get()?;
         env.directory.index_counts.rebuilds.fetch_add(1, Relaxed);
         let job = Job::Erase(self.groups[group].stream_name(kind));

@@ -1,8 +1,8 @@
 //! SEND and HANDSHAKE: validated in memory, numbered, added to the open batch, and acknowledged once that is durable
 //! ([`commit`]) (docs/internals/architecture.md).
 //!
-//! A realm's [track](Track) has one *open* batch, which collects records, and at most one in flight to the store. On the
-//! embedded store all realms of a shard share a track, and on a database each has its own. A record that is already
+//! A realm's [pipeline](PipelineId) has one *open* batch, which collects records, and at most one in flight to the store. On the
+//! embedded store all realms of a shard share a pipeline, and on a database each has its own. A record that is already
 //! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
 //! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
@@ -19,7 +19,7 @@ use super::duplicates::Original;
 use super::{Log, Pending};
 use crate::core::event::ConnId;
 use crate::core::outbox::cost;
-use crate::core::{Cause, Effects, Request, Track};
+use crate::core::{Cause, Effects, PipelineId, Request};
 use crate::weald::config::Config;
 use crate::weald::connection::{Member, Queued, Sought, Waiting};
 use crate::weald::context::charges::over_bytes;
@@ -215,32 +215,32 @@ impl Log {
         }
         self.charge_ingress(member.realm, group_idx, device, ct_bytes, env)?;
 
-        let track = Track::of(member.realm.index, &env.placement);
-        let open = self.ingest.open_number(track);
+        let pipeline = PipelineId::of(member.realm.index, &env.placement);
+        let open = self.ingest.open_number(pipeline);
         if let Original::At { seq, is_durable } = original {
             env.metrics.envelopes_duplicate.add(1);
             // A duplicate of an uncommitted envelope is acknowledged with the open batch. If the original's commit fails,
             // the open batch fails with it.
             let batch = if is_durable { ALREADY_DURABLE } else { open };
             if is_map_session {
-                return Ok(self.ack_duplicate(member, group_idx, seq, (track, batch), message, fx));
+                return Ok(self.ack_duplicate(member, group_idx, seq, (pipeline, batch), message, fx));
             }
             let ack = Queued::Ack {
                 hash: envelope.hash,
                 seq,
             };
-            return Ok(self.reply_after(member, track, batch, ack));
+            return Ok(self.reply_after(member, pipeline, batch, ack));
         }
 
         // The remaining checks refuse only new envelopes.
         if let Some(refusal) = member.realm.frozen_refusal(&envelope.group) {
             return Err(refusal);
         }
-        if self.ingest.is_full_for(track, member.realm.index) {
+        if self.ingest.is_full_for(pipeline, member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
-        let log_limit = member.realm.terms.log_bytes.or(env.config.max_log_bytes);
+        let log_limit = member.realm.tenant_policy.log_bytes.or(env.config.max_log_bytes);
         let exceeded_limit =
             log_limit.filter(|limit| member.realm.log_bytes.saturating_add(ct_bytes) > *limit);
         if exceeded_limit.is_some() || env.is_store_short() {
@@ -263,7 +263,7 @@ impl Log {
         let is_first_of_run = group.run.items.len() == 1;
         let batch = self
             .ingest
-            .count_record(track, member.realm.index, envelope.encoded_len(), ct_bytes);
+            .count_record(pipeline, member.realm.index, envelope.encoded_len(), ct_bytes);
         if is_first_of_run {
             batch.groups.push(group_idx);
         }
@@ -277,13 +277,13 @@ impl Log {
                 ..*envelope
             };
             let out = message::map_frame(&MapFrame::Push(accepted), accepted.encoded_len());
-            return Ok(self.reply_after(member, track, open, Queued::Ready(out)));
+            return Ok(self.reply_after(member, pipeline, open, Queued::Ready(out)));
         }
         let ack = Queued::Ack {
             hash: envelope.hash,
             seq,
         };
-        Ok(self.reply_after(member, track, open, ack))
+        Ok(self.reply_after(member, pipeline, open, ack))
     }
 
     /// Counts a SEND against the bytes per minute of the device in this group and of the workspace, and checks the
@@ -301,7 +301,7 @@ impl Log {
             over_bytes(Code::GroupIngressLimited, limit, ct_bytes, retry_after_s, cause)
         };
         let group_limit = env.config.group_ingress_bytes_per_minute;
-        let own_limit = realm.terms.ingress_bytes_per_minute;
+        let own_limit = realm.tenant_policy.ingress_bytes_per_minute;
         let realm_limit = own_limit.or(env.config.workspace_ingress_bytes_per_minute);
         let backlog_limit = env.config.group_backlog_bytes;
 
@@ -343,7 +343,7 @@ impl Log {
     }
 
     /// The encoding of an envelope that is not durable yet.
-    fn uncommitted(&self, track: Track<RealmIdx>, group_idx: GroupIdx, seq: u64) -> Option<Vec<u8>> {
+    fn uncommitted(&self, pipeline: PipelineId<RealmIdx>, group_idx: GroupIdx, seq: u64) -> Option<Vec<u8>> {
         let find = |items: &[RunItem], bytes: &[u8]| {
             let item = items.iter().find(|i| i.seq == seq)?;
             bytes
@@ -353,7 +353,7 @@ impl Log {
 
         let run = &self.groups[group_idx].run;
         find(&run.items, &run.buffer).or_else(|| {
-            let in_flight = self.ingest.in_flight(track)?;
+            let in_flight = self.ingest.in_flight(pipeline)?;
             in_flight
                 .runs
                 .iter()
@@ -362,15 +362,15 @@ impl Log {
         })
     }
 
-    /// Queues a reply that is sent once `batch` is durable. That is the track's open batch, or `ALREADY_DURABLE`.
+    /// Queues a reply that is sent once `batch` is durable. That is the pipeline's open batch, or `ALREADY_DURABLE`.
     fn reply_after(
         &mut self,
         member: &mut Member<'_>,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         batch: u64,
         reply: Queued,
     ) -> Acknowledge {
-        member.session.track = track;
+        member.session.pipeline = pipeline;
         member.session.replies.push_after(batch, reply);
         if batch != ALREADY_DURABLE {
             // When the open batch ends, the replies of the connections in its `waiting` list are flushed. `listed_in`
@@ -378,7 +378,7 @@ impl Log {
             if member.session.listed_in != batch {
                 member.session.listed_in = batch;
                 let waiter = (member.conn, member.session.realm);
-                self.ingest.open(track).waiting.push(waiter);
+                self.ingest.open(pipeline).waiting.push(waiter);
             }
         } else if member.session.replies.len() == 1 {
             // The reply waits for no commit, and no other reply is ahead of it.
@@ -410,8 +410,8 @@ impl Log {
         }
 
         let id = Hash::of(&[&group.0, body]);
-        let track = Track::of(member.realm.index, &env.placement);
-        let open_batch = self.ingest.open_number(track);
+        let pipeline = PipelineId::of(member.realm.index, &env.placement);
+        let open_batch = self.ingest.open_number(pipeline);
         let sought = Sought {
             group: group_idx,
             kind: Kind::HANDSHAKES,
@@ -433,10 +433,10 @@ impl Log {
             // An uncommitted original is in the open batch or in the one in flight, and the open batch ends after both.
             // If it has no records, `skip_duplicates` ends it.
             let batch = if is_durable { ALREADY_DURABLE } else { open_batch };
-            return Ok(self.reply_after(member, track, batch, Queued::Ready(delivery(seq))));
+            return Ok(self.reply_after(member, pipeline, batch, Queued::Ready(delivery(seq))));
         }
 
-        if self.ingest.is_full_for(track, member.realm.index) {
+        if self.ingest.is_full_for(pipeline, member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
@@ -453,7 +453,7 @@ impl Log {
         } else {
             Purpose::Ordinary
         };
-        if let Some(limit) = realm.terms.log_bytes.or(env.config.max_log_bytes)
+        if let Some(limit) = realm.tenant_policy.log_bytes.or(env.config.max_log_bytes)
             && !realm.allowances.log.fits(realm.log_bytes, bytes, limit, purpose)
         {
             env.reached(realm.index, Limit::LogBytes);
@@ -478,7 +478,7 @@ impl Log {
         index.push(seq, &id);
 
         let out = delivery(seq);
-        let batch = self.ingest.count_record(track, realm.index, body.len(), bytes);
+        let batch = self.ingest.count_record(pipeline, realm.index, body.len(), bytes);
         batch.handshakes.push(NewHandshake {
             group: group_idx,
             seq,
@@ -492,26 +492,26 @@ impl Log {
             group: group_idx,
             seq,
         };
-        Ok(self.reply_after(member, track, open_batch, ack))
+        Ok(self.reply_after(member, pipeline, open_batch, ack))
     }
 
     /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects a PUSH of
     /// the whole envelope, with the sequence number and timestamp that it got when it was first accepted. If the
-    /// original is not durable yet, the PUSH waits for `batch`, the open one of `track`.
+    /// original is not durable yet, the PUSH waits for `batch`, the open one of `pipeline`.
     fn ack_duplicate(
         &mut self,
         member: &mut Member<'_>,
         group_idx: GroupIdx,
         seq: u64,
-        (track, batch): (Track<RealmIdx>, u64),
+        (pipeline, batch): (PipelineId<RealmIdx>, u64),
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Acknowledge {
         // An uncommitted original is still in memory. The relay has encoded it itself, so `map_push` can decode it.
-        if let Some(envelope) = self.uncommitted(track, group_idx, seq)
+        if let Some(envelope) = self.uncommitted(pipeline, group_idx, seq)
             && let Some(out) = message::map_push(&envelope)
         {
-            return self.reply_after(member, track, batch, Queued::Ready(out));
+            return self.reply_after(member, pipeline, batch, Queued::Ready(out));
         }
 
         // The original is durable, so it has to be read from the store to be pushed. That PUSH must not overtake
@@ -525,8 +525,11 @@ impl Log {
             seqs: vec![seq],
             bytes_max: 1, // a read returns its first record whatever the limit
         };
-        let ticket = self.tickets.issue(Pending::Duplicate { conn: member.conn });
-        self.store_queue.submit(member.realm.index, ticket, request, fx);
+        let request_id = self
+            .pending_requests
+            .issue(Pending::Duplicate { conn: member.conn });
+        self.store_queue
+            .submit(member.realm.index, request_id, request, fx);
         Acknowledge::Later
     }
 }

@@ -97,7 +97,7 @@ pub(crate) struct Allowances {
 }
 
 impl Allowances {
-    pub(crate) fn terms_changed(&mut self) {
+    pub(crate) fn policy_changed(&mut self) {
         self.log = Baseline::Changed;
         self.control = Baseline::Changed;
         self.refused.clear();

@@ -6,7 +6,7 @@
 use super::names::token_key;
 use super::records;
 use super::records::{Genesis, Invite, InviteState};
-use super::terms::{Limit, Terms};
+use super::tenant_policy::{Limit, TenantPolicy};
 use crate::weald::limits::BOOTSTRAP_MS;
 use drover_common::time::WallTime;
 use drover_storage::RealmId;
@@ -59,10 +59,10 @@ impl Minted {
     /// Adds the workspace's own limits to the commit. A value of `None` means that the relay's default applies.
     #[must_use]
     pub fn with_limits(mut self, limits: &[(Limit, Option<u64>)]) -> Self {
-        let mut terms = Terms::default();
-        self.batch.writes.extend(terms.set_limits(limits));
-        if terms != Terms::default() {
-            self.batch.writes.push(terms.record());
+        let mut tenant_policy = TenantPolicy::default();
+        self.batch.writes.extend(tenant_policy.set_limits(limits));
+        if tenant_policy != TenantPolicy::default() {
+            self.batch.writes.push(tenant_policy.record());
         }
         self
     }

@@ -2,7 +2,7 @@
 
 use super::Realm;
 use super::records::{InviteState, VoidReason};
-use super::terms::State;
+use super::tenant_policy::State;
 use crate::core::Cause;
 use drover_common::time::WallTime;
 use drover_wire::id::{EntryHash, Token};
@@ -22,7 +22,7 @@ impl Realm {
     /// Why a device is not [admitted](Self::admits_entry).
     #[cold]
     pub(crate) fn why_not_admitted(&self, entry: &EntryHash) -> Cause {
-        if self.terms.state == State::Deleting {
+        if self.tenant_policy.state == State::Deleting {
             return Cause::WorkspaceDeleted;
         }
         if self.removed.contains(entry) {

@@ -2,7 +2,7 @@
 
 use super::Realm;
 use super::meter::Totals;
-use super::terms::{LIMIT_MAX, Limit, OwnLimits, State, control_limit};
+use super::tenant_policy::{LIMIT_MAX, Limit, OwnLimits, State, control_limit};
 use drover_common::time::MonoTime;
 use drover_storage::Generation;
 
@@ -54,14 +54,14 @@ pub const FULL: u64 = 1_000_000;
 impl Contents {
     pub(crate) fn of(realm: &Realm, groups: usize) -> Self {
         Self {
-            state: realm.terms.state,
+            state: realm.tenant_policy.state,
             entries: realm.chain.head.as_ref().map(|head| head.entries.len() as u32),
             devices: realm.devices_in_set() as u32,
             groups: groups as u32,
             log_bytes: realm.log_bytes,
             media_bytes: realm.ledger.bytes(),
             control_bytes: realm.footprint.bytes(groups),
-            limits: realm.terms.limits(realm.ledger.limit_override),
+            limits: realm.tenant_policy.limits(realm.ledger.limit_override),
         }
     }
 

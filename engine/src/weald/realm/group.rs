@@ -3,7 +3,7 @@
 //! A *run* is the envelopes that one commit adds to a group, encoded as consecutive PUSH messages in one buffer.
 
 use super::handshake_cache::CachedHandshakes;
-use crate::core::Ticket;
+use crate::core::RequestId;
 use crate::core::event::ConnId;
 use crate::core::index::{Evicted, Index};
 use crate::core::outbox::Outbound;
@@ -403,7 +403,7 @@ pub(crate) enum Need {
 pub(crate) struct IndexRead {
     pub(crate) kind: Kind,
     pub(crate) need: Need,
-    pub(crate) ticket: Ticket,
+    pub(crate) request_id: RequestId,
     pub(crate) waiters: Vec<ConnId>,
     /// The part of the index that has been read so far, while the whole index is being loaded.
     pub(crate) partial: Option<Box<Index>>,
@@ -437,11 +437,11 @@ pub(crate) enum LoadStep {
 
 impl IndexRead {
     /// A read that has made its first request, and has no waiter yet.
-    pub(crate) fn new(kind: Kind, need: Need, ticket: Ticket) -> Self {
+    pub(crate) fn new(kind: Kind, need: Need, request_id: RequestId) -> Self {
         Self {
             kind,
             need,
-            ticket,
+            request_id,
             waiters: Vec::new(),
             partial: None,
             is_for_scan: false,

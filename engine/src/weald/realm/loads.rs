@@ -2,7 +2,7 @@
 
 use super::ledger::Ledger;
 use super::records;
-use crate::core::Ticket;
+use crate::core::RequestId;
 use crate::weald::ids::{RealmIdx, Table};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
@@ -106,7 +106,7 @@ pub(crate) struct Loads {
     pub(crate) running: usize,
     /// The unanswered store requests that were sent before this shard stopped serving some of its realms. Those realms
     /// may not be loaded again until this set is empty.
-    pub(crate) unsettled: HashSet<Ticket>,
+    pub(crate) unsettled: HashSet<RequestId>,
     /// The realms without groups. They are loaded at start, so that a device that was founding such a realm is
     /// recognised when it reconnects. The list is empty on a shared store, where that realm is searched for on demand.
     pub(crate) preload: Vec<RealmId>,

@@ -1,7 +1,7 @@
 //! The object store as the shards see it: where its jobs go, and where their outputs return.
 
 use super::collected::Collected;
-use crate::core::Ticket;
+use crate::core::RequestId;
 use crate::weald::limits::DAY_MS;
 use drover_storage::RealmId;
 use drover_storage::blob::Job;
@@ -61,7 +61,7 @@ impl Blobs {
 /// Identifies the shard and the waiting task to which the output of an object store job is returned.
 pub struct Completion {
     pub(crate) shard: usize,
-    pub(crate) ticket: Ticket,
+    pub(crate) request_id: RequestId,
     pub(crate) realm: Option<RealmId>,
     pub(crate) unmoved: UnmovedUploads,
 }

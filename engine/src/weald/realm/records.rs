@@ -20,7 +20,7 @@ pub(crate) const GENESIS: &[u8] = b"genesis";
 /// founded, or by the collector once the invite has expired.
 pub(crate) const HANDOFF: &[u8] = b"handoff";
 /// The state and limits that the operator has set ([`crate::weald::tenant`]).
-pub(crate) const TERMS: &[u8] = b"terms";
+pub(crate) const TENANT_POLICY: &[u8] = b"terms";
 /// The key prefix of the accepted access sets. Each is stored under its version, as it was received.
 pub(crate) const SET: &[u8] = b"set/";
 pub(crate) const GRANT: &[u8] = b"grant/";

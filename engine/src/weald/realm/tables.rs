@@ -4,7 +4,7 @@ use super::Realm;
 use super::footprint::Census;
 use super::group::Group;
 use super::handshake_cache::CacheSizes;
-use super::terms::State;
+use super::tenant_policy::State;
 use crate::core::{RealmSlot, Realms};
 use crate::weald::ids::{GroupIdx, RealmIdx, Table};
 use drover_common::time::MonoTime;
@@ -48,7 +48,7 @@ impl<W> RealmTable<W> {
     /// The state of a loaded realm.
     #[inline]
     pub(crate) fn state(&self, realm_idx: RealmIdx) -> Option<State> {
-        self.get(realm_idx).map(|realm| realm.terms.state)
+        self.get(realm_idx).map(|realm| realm.tenant_policy.state)
     }
 
     /// Whether the realm is in memory, but the size of its control records is not known yet and has to be read from the

@@ -169,7 +169,7 @@ impl Realtime {
         let realm = &*member.realm;
         let held = self.call_index.count_of_realm(realm.index) as u64;
 
-        if let Some(limit) = realm.terms.calls.or(env.config.workspace_calls)
+        if let Some(limit) = realm.tenant_policy.calls.or(env.config.workspace_calls)
             && held >= limit
             && !self.call_index.is_of_realm(call_id, realm.index)
         {

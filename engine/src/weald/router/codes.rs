@@ -4,7 +4,7 @@
 //! another workspace's joiner by only one hash, and the pool's queue fills only when as many different workspaces use
 //! it at once.
 
-use crate::core::{Effects, Ticket};
+use crate::core::{Effects, RequestId};
 use crate::weald::code::CodeCheck;
 use crate::weald::control::join::CodeAttempt;
 use crate::weald::ids::RealmIdx;
@@ -22,8 +22,8 @@ const IN_POOL: Bounds = Bounds::Fixed {
     tenant: 1,
 };
 
-/// The invite codes that wait to be hashed, by workspace, each with the ticket of its [`Pending::Code`].
-pub(crate) type Codes = Shares<RealmIdx, (Ticket, CodeCheck)>;
+/// The invite codes that wait to be hashed, by workspace, each with the request id of its [`Pending::Code`].
+pub(crate) type Codes = Shares<RealmIdx, (RequestId, CodeCheck)>;
 
 impl Weald {
     /// Queues an invite code to be hashed after its workspace's earlier ones. If `WAITING_MAX` codes of that workspace
@@ -40,17 +40,17 @@ impl Weald {
             return;
         }
 
-        let ticket = self.pending.issue(Pending::Code {
+        let request_id = self.pending.issue(Pending::Code {
             realm,
             check: attempt,
         });
-        self.codes.push(realm, (ticket, check));
+        self.codes.push(realm, (request_id, check));
         self.offload_codes(fx);
     }
 
     /// Resumes the JOIN whose invite code was hashed, then submits that workspace's next code for hashing.
-    pub(crate) fn code_checked(&mut self, ticket: Ticket, matches: bool, fx: &mut dyn Effects) {
-        if let Some(Pending::Code { realm, check }) = self.pending.redeem(ticket) {
+    pub(crate) fn code_checked(&mut self, request_id: RequestId, matches: bool, fx: &mut dyn Effects) {
+        if let Some(Pending::Code { realm, check }) = self.pending.redeem(request_id) {
             self.codes.release(&realm, 1);
             self.run(fx, |_, cx| check.checked(realm, matches, cx));
             self.offload_codes(fx);
@@ -60,12 +60,12 @@ impl Weald {
     /// Gives the hashing threads the next invite code of each workspace for which they hold no code yet. If the
     /// threads' queue does not take a code, its JOIN is refused.
     fn offload_codes(&mut self, fx: &mut dyn Effects) {
-        while let Some((realm, (ticket, check))) = self.codes.pop_within(IN_POOL) {
-            if fx.offload(ticket, Box::new(check)) {
+        while let Some((realm, (request_id, check))) = self.codes.pop_within(IN_POOL) {
+            if fx.offload(request_id, Box::new(check)) {
                 self.codes.take(&realm, 1);
-            } else if let Some(Pending::Code { check: attempt, .. }) = self.pending.redeem(ticket) {
+            } else if let Some(Pending::Code { check: attempt, .. }) = self.pending.redeem(request_id) {
                 self.refuse_code(realm, attempt, fx);
-                self.request_ended(ticket, fx);
+                self.request_ended(request_id, fx);
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::core::{Answer, Effects, Request};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::footprint::{Census, Sizes};
 use crate::weald::realm::tables::RealmTable;
-use crate::weald::realm::terms::State;
+use crate::weald::realm::tenant_policy::State;
 use crate::weald::tenant::census::{Cursor, is_counted};
 use crate::weald::{Then, Waiter, Weald};
 use drover_storage::StoreError;
@@ -95,7 +95,7 @@ impl Weald {
 
     fn begin_census(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         let realm = self.realms.get_mut(realm_idx);
-        let Some(realm) = realm.filter(|realm| realm.terms.state != State::Deleting) else {
+        let Some(realm) = realm.filter(|realm| realm.tenant_policy.state != State::Deleting) else {
             self.end_census(realm_idx, Census::NotBegun, fx);
             return;
         };

@@ -8,7 +8,10 @@
 use super::remote;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::ConnId;
-use crate::core::{Answer, Cause, ConnPhase, Effects, Mail, RealmState, Request, Tickets, Track, invariant};
+use crate::core::{
+    Answer, Cause, ConnPhase, Effects, EngineMessage, PendingRequests, PipelineId, RealmState, Request,
+    invariant,
+};
 use crate::weald::context::origin::Origin;
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
@@ -18,7 +21,7 @@ use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::records::UNFINISHED;
-use crate::weald::realm::terms::State;
+use crate::weald::realm::tenant_policy::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::refusal::Refusal;
 use crate::weald::session::founders::loaded_for_survey;
@@ -52,7 +55,7 @@ enum Found {
 }
 
 /// The store requests that load a realm. Their answers go to [`Weald::realm_read`].
-impl Tickets<Pending> {
+impl PendingRequests<Pending> {
     /// Reads the next page of a realm's main partition into `pages`, and goes on until the last one.
     fn load_page(&mut self, realm_idx: RealmIdx, id: &RealmId, mut pages: Pages, fx: &mut dyn Effects) {
         let request = Request::Scan {
@@ -141,7 +144,10 @@ impl Weald {
         }
 
         let is_shared = self.env.placement.is_shared();
-        let last_ended_batch = self.log.ingest.done(Track::of(realm_idx, &self.env.placement));
+        let last_ended_batch = self
+            .log
+            .ingest
+            .done(PipelineId::of(realm_idx, &self.env.placement));
         let has_batch_in_flight = io.after_batch > last_ended_batch;
         // If this node had stopped serving the realm, any store request that is still unanswered from before then may
         // be one of the realm's writes.
@@ -304,7 +310,7 @@ impl Weald {
                 self.env.metrics.log_bytes.add(realm.log_bytes);
                 // The usage of a workspace that is being deleted is not saved. If the commit that began the deletion
                 // had an unknown outcome, the shard learns of the deletion only from this load.
-                self.tenants.meter(realm_idx).is_closed = realm.terms.state == State::Deleting;
+                self.tenants.meter(realm_idx).is_closed = realm.tenant_policy.state == State::Deleting;
                 self.env
                     .directory
                     .set_frozen_groups(&realm.id, Some(realm.frozen()));
@@ -365,7 +371,10 @@ impl Weald {
                 fx.reply(caller, remote::encode_verdict(verdict))
             }
             None if origin.shard == self.env.shard => self.verdict(conn, realm, verdict, fx),
-            None => fx.post(origin.shard, Mail::from(Posted::Verdict { conn, realm, verdict })),
+            None => fx.post(
+                origin.shard,
+                EngineMessage::from(Posted::Verdict { conn, realm, verdict }),
+            ),
         }
     }
 
@@ -551,24 +560,24 @@ impl Weald {
         }
 
         let is_dropped = |realm_idx: RealmIdx| dropped.binary_search(&realm_idx).is_ok();
-        let conns: Vec<(ConnId, Track<RealmIdx>)> = self
+        let conns: Vec<(ConnId, PipelineId<RealmIdx>)> = self
             .sessions
             .table
             .iter()
             .filter(|(_, session)| session.realm.is_some_and(is_dropped))
-            .map(|(conn, session)| (conn, session.track))
+            .map(|(conn, session)| (conn, session.pipeline))
             .collect();
 
         // Records in flight are still acknowledged if they commit. The realms' records in open batches are discarded.
-        let last_submitted = |weald: &Self, track| weald.log.ingest.open_number(track) - 1;
+        let last_submitted = |weald: &Self, pipeline| weald.log.ingest.open_number(pipeline) - 1;
         // In a cluster the close frame has status 1012 (restart), as at any other failover. Otherwise it has no status.
         let how = if self.env.placement.is_shared() {
             CloseHow::Restart
         } else {
             CloseHow::Flush
         };
-        for (conn, track) in conns {
-            self.fail_waiting(conn, last_submitted(self, track), fx);
+        for (conn, pipeline) in conns {
+            self.fail_waiting(conn, last_submitted(self, pipeline), fx);
             self.detach(conn);
             self.refuse(conn, Refusal::plain(Code::Failover, Cause::TenantReloaded), fx);
             self.sessions
@@ -578,9 +587,9 @@ impl Weald {
         // A session that has ended no longer names its realm, so the loop above has missed it. Its connection may still
         // wait for replies, and gets a refusal for each of its records in the open batch too.
         for &realm_idx in &dropped {
-            let track = Track::of(realm_idx, &self.env.placement);
-            for conn in self.log.ingest.writers(track, realm_idx) {
-                self.fail_waiting(conn, last_submitted(self, track), fx);
+            let pipeline = PipelineId::of(realm_idx, &self.env.placement);
+            for conn in self.log.ingest.writers(pipeline, realm_idx) {
+                self.fail_waiting(conn, last_submitted(self, pipeline), fx);
             }
         }
 
@@ -591,10 +600,10 @@ impl Weald {
         for &realm_idx in &dropped {
             // The next load must wait for the realm's writes in flight: for a log batch through `after_batch`, and for
             // a control operation through `is_committing`.
-            let track = Track::of(realm_idx, &self.env.placement);
-            let has_batch_in_flight = self.log.ingest.forget(track, realm_idx, &self.log.groups);
+            let pipeline = PipelineId::of(realm_idx, &self.env.placement);
+            let has_batch_in_flight = self.log.ingest.forget(pipeline, realm_idx, &self.log.groups);
             if has_batch_in_flight {
-                self.loads.io[realm_idx].after_batch = last_submitted(self, track);
+                self.loads.io[realm_idx].after_batch = last_submitted(self, pipeline);
             }
             if let Some(realm) = self.realms.unload(realm_idx) {
                 self.loads.io[realm_idx].is_committing = realm.busy;

@@ -75,9 +75,9 @@ impl Weald {
                     (read.then)(weald, read.values, fx);
                 }
             });
-            let ticket = self.pending.issue(Pending::Then(on_answer));
+            let request_id = self.pending.issue(Pending::Then(on_answer));
             let request = Request::Get(partition.clone(), key);
-            self.log.store_queue.submit(realm_idx, ticket, request, fx);
+            self.log.store_queue.submit(realm_idx, request_id, request, fx);
         }
     }
 }

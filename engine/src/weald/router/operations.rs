@@ -1,7 +1,7 @@
 //! Runs each realm's [operations](crate::weald::context::operation) one at a time, and makes their commits.
 
 use super::parts::Routed;
-use crate::core::{Answer, Cause, ConnId, Effects, Request, Tickets};
+use crate::core::{Answer, Cause, ConnId, Effects, PendingRequests, Request};
 use crate::weald::connection::Waiting;
 use crate::weald::context::Operation;
 use crate::weald::context::env::Env;
@@ -14,7 +14,7 @@ use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
 use crate::weald::realm::loads::Loads;
 use crate::weald::realm::tables::RealmTable;
-use crate::weald::realm::terms::State;
+use crate::weald::realm::tenant_policy::State;
 use crate::weald::refusal::Refusal;
 use crate::weald::{Pending, Waiter, Weald};
 use bytes::Bytes;
@@ -247,7 +247,7 @@ fn charge(realm: Option<&mut Realm>, commit: &Sizes, purpose: Purpose, env: &Env
     Ok(())
 }
 
-impl Tickets<Pending> {
+impl PendingRequests<Pending> {
     /// Sends a store request for the running operation. The realm's other operations wait until it completes.
     pub(crate) fn await_answer(
         &mut self,

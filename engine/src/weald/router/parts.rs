@@ -74,8 +74,8 @@ impl Weald {
                 Step::Respond(origin, response) => self.send_response(origin, response, fx),
                 Step::Ask(request, then) => self.pending.submit(&mut self.realms, request, fx, on_part(then)),
                 Step::ReadFor(realm, request, then) => {
-                    let ticket = self.pending.issue(Pending::Then(Box::new(on_part(then))));
-                    fx.read_for(&realm, ticket, request);
+                    let request_id = self.pending.issue(Pending::Then(Box::new(on_part(then))));
+                    fx.read_for(&realm, request_id, request);
                 }
                 Step::MultiGet(partition, keys, then) => self.multi_get(&partition, keys, fx, on_part(then)),
                 Step::CallNode(to, call, then) => self.pending.call_node(to, call, fx, on_part(then)),
@@ -217,9 +217,9 @@ impl Routed for Tenants {
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),
             Notice::Used(id, used) => weald.while_loaded(&id, Waiter::Used(used), fx),
-            Notice::TermsChanged(realm_idx) => {
+            Notice::PolicyChanged(realm_idx) => {
                 if let Some(realm) = weald.realms.get_mut(realm_idx) {
-                    realm.allowances.terms_changed();
+                    realm.allowances.policy_changed();
                     for (conn, refusal) in weald.sessions.excess(realm, &weald.env) {
                         weald.fail(conn, refusal, CloseReason::Evicted, fx);
                     }

@@ -5,7 +5,7 @@
 //! memory, close its connections and fail what waits for it. The shard is *settled*, and a stopped realm may be loaded
 //! again, once every store request that was outstanding at the stop, and may be one of its own, has been answered.
 
-use crate::core::{Answer, Effects, LockReply, Placement, RealmState, Ticket, Track};
+use crate::core::{Answer, Effects, LockReply, PipelineId, Placement, RealmState, RequestId};
 use crate::weald::ids::workspace_name;
 use crate::weald::tenant::Tenants;
 use crate::weald::{Pending, Weald, log};
@@ -65,13 +65,13 @@ impl Weald {
     /// When this shard stops serving a realm, the realm may not be loaded again until all earlier requests have been
     /// answered. Otherwise an answer from its old generation could reach it. The last such answer ends that wait here.
     #[inline]
-    pub(crate) fn request_ended(&mut self, ticket: Ticket, fx: &mut dyn Effects) {
+    pub(crate) fn request_ended(&mut self, request_id: RequestId, fx: &mut dyn Effects) {
         let unsettled = &mut self.loads.unsettled;
         if unsettled.is_empty() {
             return;
         }
 
-        let was_awaited = unsettled.remove(&ticket);
+        let was_awaited = unsettled.remove(&request_id);
         if was_awaited && unsettled.is_empty() {
             self.env.locks.settled();
             self.run(fx, Tenants::hand_over_late_totals);
@@ -136,18 +136,26 @@ impl Weald {
         }
     }
 
-    /// Defers the next load of the stopped realms until the store has answered their requests. Not every ticket names
+    /// Defers the next load of the stopped realms until the store has answered their requests. Not every request id names
     /// its realm, so the loads wait for all requests that are outstanding now, except the batches of other realms.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
-        self.loads.unsettled.extend(requests.map(|(ticket, _)| ticket));
+        self.loads
+            .unsettled
+            .extend(requests.map(|(request_id, _)| request_id));
 
-        let of_log = self.log.tickets.iter().filter(|(_, pending)| match pending {
-            log::Pending::Batch(Track::Own(realm)) => self.loads.io[*realm].is_stopped,
-            _ => true,
-        });
-        self.loads.unsettled.extend(of_log.map(|(ticket, _)| ticket));
+        let of_log = self
+            .log
+            .pending_requests
+            .iter()
+            .filter(|(_, pending)| match pending {
+                log::Pending::Batch(PipelineId::Own(realm)) => self.loads.io[*realm].is_stopped,
+                _ => true,
+            });
+        self.loads
+            .unsettled
+            .extend(of_log.map(|(request_id, _)| request_id));
         self.load_deferred(fx);
     }
 }

@@ -7,7 +7,7 @@
 //! none, as a temporary failure.
 
 use crate::core::wake::Category;
-use crate::core::{CallError, Caller, ConnId, Destination, Effects, Tickets, codec};
+use crate::core::{Caller, ConnId, Destination, Effects, PendingRequests, RpcError, codec};
 use crate::weald::context::call::owners_cause;
 use crate::weald::context::call::{
     CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
@@ -64,17 +64,17 @@ fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
     Some(Verdict::Decided(reply.admission, EntryHash(*reply.entry)))
 }
 
-impl Tickets<Pending> {
+impl PendingRequests<Pending> {
     /// Calls another node. `then` gets the reply, or why none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,
         call: Bytes,
         fx: &mut dyn Effects,
-        then: impl FnOnce(&mut Weald, Result<Bytes, CallError>, &mut dyn Effects) + Send + 'static,
+        then: impl FnOnce(&mut Weald, Result<Bytes, RpcError>, &mut dyn Effects) + Send + 'static,
     ) {
-        let ticket = self.issue(Pending::Call(Box::new(then)));
-        fx.call(ticket, to, call);
+        let request_id = self.issue(Pending::Call(Box::new(then)));
+        fx.rpc(request_id, to, call);
     }
 
     /// Asks the realm's owner whether it admits the connection's device.

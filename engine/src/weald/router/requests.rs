@@ -1,6 +1,6 @@
 //! Takes the operator's [`Request`]s, and loads a workspace for those that need it.
 
-use crate::core::{Effects, Mail, shard_of};
+use crate::core::{Effects, EngineMessage, shard_of};
 use crate::weald::tenant::operator::{create, read_log, set_quota};
 use crate::weald::tenant::request::Request;
 use crate::weald::tenant::{Refused, Tenants};
@@ -8,8 +8,8 @@ use crate::weald::{Posted, Waiter, Weald};
 use drover_storage::RealmId;
 
 impl Request {
-    /// The mail that takes this request to a workspace, and the shard to post it to.
-    pub fn mail(self, realm: RealmId, shards: usize) -> (usize, Mail) {
+    /// The engine message that takes this request to a workspace, and the shard to post it to.
+    pub fn engine_message(self, realm: RealmId, shards: usize) -> (usize, EngineMessage) {
         (shard_of(&realm, shards), Posted::Operator(realm, self).into())
     }
 }

@@ -1,7 +1,7 @@
 //! Fills in what a shard knows for the operator's list of workspaces, which has one row for each. It loads nothing, and
 //! adds no realm.
 
-use crate::core::{ConnId, Mail};
+use crate::core::{ConnId, EngineMessage};
 use crate::weald::context::Reply;
 use crate::weald::context::env::Env;
 use crate::weald::realm::figures::{Activity, Contents, Version};
@@ -13,9 +13,9 @@ use crate::weald::{Posted, Waiter};
 use drover_media::Calls;
 
 impl Row {
-    /// Builds the mail that asks a shard for its figures for these rows of the operator's list of workspaces. The shard
+    /// Builds the engine message that asks a shard for its figures for these rows of the operator's list of workspaces. The shard
     /// fills them all in one turn. Post it to the shard that the rows' workspaces belong to.
-    pub fn mail(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> Mail {
+    pub fn engine_message(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> EngineMessage {
         Posted::Rows(rows, reply).into()
     }
 }

@@ -1,17 +1,17 @@
-//! Routes the store's answers to the code that asked. Each request has a ticket, under which a [`Pending`] says what to
-//! do with its answer; calls to other nodes and code hashes use the same tickets. An answer with an unknown ticket is
+//! Routes the store's answers to the code that asked. Each request has a request id, under which a [`Pending`] says what to
+//! do with its answer; calls to other nodes and code hashes use the same request ids. An answer with an unknown request id is
 //! ignored.
 
 use super::counting::Submitted;
 use super::loading::LoadHalf;
-use crate::core::event::Ticket;
-use crate::core::{Answer, Effects, Request, Tickets, invariant};
+use crate::core::event::RequestId;
+use crate::core::{Answer, Effects, PendingRequests, Request, invariant};
 use crate::weald::log::duplicates;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::{Pending, Then, Waiter, Weald};
 use drover_storage::ids::Output;
 
-impl Tickets<Pending> {
+impl PendingRequests<Pending> {
     /// Sends a request that commits nothing to the store, and calls `then` with the answer.
     pub(crate) fn read(
         &mut self,
@@ -47,18 +47,18 @@ impl Tickets<Pending> {
 
 impl Weald {
     /// Hands a store's answer to the code that asked.
-    pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
-        self.log.store_queue.answered(ticket, fx);
+    pub(crate) fn on_stored(&mut self, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
+        self.log.store_queue.answered(request_id, fx);
         // These frames are dispatched after this answer has been handled, which may be the one that they wait for.
         self.sessions.retry.append(&mut self.log.awaiting_rebuild);
 
-        // There are two tables of tickets: `self.pending` is the first, and `self.log.tickets` is the second.
-        if ticket.is_of_second() {
-            self.log_stored(ticket, answer, fx);
+        // There are two tables of request ids: `self.pending` is the first, and `self.log.pending_requests` is the second.
+        if request_id.is_of_second() {
+            self.log_stored(request_id, answer, fx);
             return;
         }
 
-        match (self.pending.redeem(ticket), answer) {
+        match (self.pending.redeem(request_id), answer) {
             (Some(Pending::Usage { realm }), Answer::Usage(result)) => {
                 self.realm_read(realm, result.map(LoadHalf::Usage), fx)
             }
@@ -72,12 +72,14 @@ impl Weald {
     }
 
     /// Hands the store's answer to a request that the log has made to the code that waits for it.
-    fn log_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
+    fn log_stored(&mut self, request_id: RequestId, answer: Answer, fx: &mut dyn Effects) {
         use crate::weald::log::Pending;
-        match (self.log.tickets.redeem(ticket), answer) {
-            (Some(Pending::Batch(track)), Answer::Append(result)) => self.batch_done(track, &result, fx),
+        match (self.log.pending_requests.redeem(request_id), answer) {
+            (Some(Pending::Batch(pipeline)), Answer::Append(result)) => {
+                self.batch_done(pipeline, &result, fx)
+            }
             (Some(Pending::Index { group } | Pending::Files { group }), answer) => {
-                self.index_read(ticket, group, answer, fx)
+                self.index_read(request_id, group, answer, fx)
             }
             (Some(Pending::Replay { conn, charge }), Answer::Read(result)) => {
                 self.log.page_read(charge);
@@ -91,13 +93,13 @@ impl Weald {
                 self.duplicate_read(conn, result, fx)
             }
             (Some(Pending::Search { conn, searches }), Answer::Ids(Output::Find(found))) => {
-                self.files_searched(conn, ticket, searches.into_iter().zip(found), fx)
+                self.files_searched(conn, request_id, searches.into_iter().zip(found), fx)
             }
             (Some(Pending::Candidate { conn }), Answer::Index(result)) => {
-                duplicates::candidate_read(&mut self.sessions.table, conn, ticket, result);
+                duplicates::candidate_read(&mut self.sessions.table, conn, request_id, result);
                 self.sessions.retry.push(conn);
             }
-            (Some(Pending::Drop { group }), answer) => self.drop_stored(ticket, group, Ok(answer), fx),
+            (Some(Pending::Drop { group }), answer) => self.drop_stored(request_id, group, Ok(answer), fx),
             (Some(_), _) => invariant::violated("an answer of another shape than its request"),
             (None, _) => {}
         }

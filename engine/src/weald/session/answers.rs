@@ -299,7 +299,7 @@ impl Weald {
     /// Sends queued replies in order, until one waits for a commit or the outbox is full.
     pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         if let Some(session) = self.sessions.get(conn) {
-            let done = self.log.ingest.done(session.track);
+            let done = self.log.ingest.done(session.pipeline);
             self.flush_replies_up_to(conn, done, fx);
         }
     }

@@ -16,14 +16,14 @@ use crate::core::effects::CloseReason;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Cause, Effects, Mail, Migration, Request, shard_of};
+use crate::core::{Cause, Effects, EngineMessage, Migration, Request, shard_of};
 use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::control::keys::hash_device;
 use crate::weald::ids::{PROTOCOL, RealmIdx};
 use crate::weald::limits::{CLAIMS_MAX, GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
 use crate::weald::realm::names::group_key;
-use crate::weald::realm::terms::{Intent, too_many_connections};
+use crate::weald::realm::tenant_policy::{Intent, too_many_connections};
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Pending, Posted, Waiter, Weald, message, metrics};
@@ -259,7 +259,7 @@ impl Weald {
             } else {
                 fx.post(
                     shard,
-                    Mail::from(Posted::AdmissionQuery {
+                    EngineMessage::from(Posted::AdmissionQuery {
                         origin,
                         realm,
                         device,
@@ -549,11 +549,14 @@ impl Sessions {
         env: &Env,
     ) -> Result<Option<(ConnId, Refusal)>, Refusal> {
         // A read-only workspace still accepts logins.
-        if let Some(refusal) = realm.terms.state.refusal(Intent::Read) {
+        if let Some(refusal) = realm.tenant_policy.state.refusal(Intent::Read) {
             return Err(refusal);
         }
 
-        let workspace_limit = realm.terms.connections.or(env.config.workspace_connections);
+        let workspace_limit = realm
+            .tenant_policy
+            .connections
+            .or(env.config.workspace_connections);
         let refusal = match workspace_limit {
             Some(limit) if realm.connections().count() as u64 >= limit => {
                 env.reached(realm.index, metrics::Limit::WorkspaceConnections);

@@ -2,7 +2,7 @@
 //! order.
 
 use super::Sessions;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Track, invariant};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, PipelineId, invariant};
 use crate::weald::connection::Queued;
 use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::log::fanout;
@@ -14,17 +14,17 @@ use drover_storage::StoreError;
 use drover_wire::weald::error::Code;
 
 impl Weald {
-    /// Handles the store's answer to a track's batch in flight, which has one outcome for each realm.
+    /// Handles the store's answer to a pipeline's batch in flight, which has one outcome for each realm.
     pub(crate) fn batch_done(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         outcomes: &[Result<(), StoreError>],
         fx: &mut dyn Effects,
     ) {
         // This is the number of the batch before the one in flight, so it must be read before `end_batch` advances it.
         // A reply that waits for a batch after `durable_to` fails if its records are lost.
-        let durable_to = self.log.ingest.done(track);
-        let Some(end) = self.log.end_batch(track, outcomes, &self.env) else {
+        let durable_to = self.log.ingest.done(pipeline);
+        let Some(end) = self.log.end_batch(pipeline, outcomes, &self.env) else {
             invariant::violated("an outcome without a batch");
             return;
         };
@@ -49,7 +49,7 @@ impl Weald {
         }
 
         if let Some(batch) = end.committed {
-            self.batch_committed(track, batch, durable_to, fx);
+            self.batch_committed(pipeline, batch, durable_to, fx);
         }
 
         // These realms' records may or may not have been stored, so the realms leave memory and are read again on their
@@ -66,9 +66,9 @@ impl Weald {
 
         // After a takeover, thousands of loads may be deferred. So a realm's own commit has them checked again only if
         // that realm's load was waiting for a batch.
-        let may_free_a_load = match track {
-            Track::Common => true,
-            Track::Own(realm) => self.loads.io[realm].after_batch > durable_to,
+        let may_free_a_load = match pipeline {
+            PipelineId::Common => true,
+            PipelineId::Own(realm) => self.loads.io[realm].after_batch > durable_to,
         };
         if may_free_a_load {
             self.load_deferred(fx);
@@ -76,10 +76,10 @@ impl Weald {
     }
 
     /// Delivers a durable batch, wakes absent devices, continues the DROPs whose deletions were in the batch, and
-    /// acknowledges the batch's writers. `previous_batch` is the number of the track's batch before this one.
+    /// acknowledges the batch's writers. `previous_batch` is the number of the pipeline's batch before this one.
     fn batch_committed(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         batch: Batch,
         previous_batch: u64,
         fx: &mut dyn Effects,
@@ -126,7 +126,7 @@ impl Weald {
         }
         // If the open batch holds only duplicates of what has just become durable, it needs no commit, and its writers
         // are acknowledged too.
-        for (conn, _) in self.log.ingest.skip_duplicates(track) {
+        for (conn, _) in self.log.ingest.skip_duplicates(pipeline) {
             self.flush_replies(conn, fx);
         }
     }

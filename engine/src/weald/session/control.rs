@@ -1,11 +1,11 @@
 //! Checks the frames that are control requests against their session, and hands them to [`control`](crate::weald::control).
-//! JOIN and ACCESS may be for a realm on another shard or node, so they and their responses can travel by mail or as calls.
+//! JOIN and ACCESS may be for a realm on another shard or node, so they and their responses can travel by engine message or as calls.
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
-use crate::core::{Cause, Effects, Mail, Now, RefusedRequest, shard_of};
+use crate::core::{Cause, Effects, EngineMessage, Now, RefusedRequest, shard_of};
 use crate::weald::connection::{FetchedPackages, Gate, Queued, Waiting};
 use crate::weald::context::Operation;
 use crate::weald::context::call::encode_response;
@@ -109,7 +109,7 @@ impl Weald {
         } else {
             fx.post(
                 shard,
-                Mail::from(Posted::Remote {
+                EngineMessage::from(Posted::Remote {
                     origin,
                     realm: realm.clone(),
                     request,
@@ -132,7 +132,7 @@ impl Weald {
         } else {
             fx.post(
                 origin.shard,
-                Mail::from(Posted::Response {
+                EngineMessage::from(Posted::Response {
                     conn: origin.conn,
                     answer,
                 }),

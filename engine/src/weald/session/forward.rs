@@ -155,12 +155,12 @@ impl Weald {
         match self
             .sessions
             .get(conn)
-            .map(|session| (session.state, session.track))
+            .map(|session| (session.state, session.pipeline))
         {
-            Some((state, track)) => {
+            Some((state, pipeline)) => {
                 self.detach(conn);
                 // The connection closes now, so replies that wait for a batch after the last ended one become errors.
-                let last_ended_batch = self.log.ingest.done(track);
+                let last_ended_batch = self.log.ingest.done(pipeline);
                 self.fail_waiting(conn, last_ended_batch, fx);
                 // A closed session has had its last frame queued already, so it gets no further error.
                 if state != State::Closed {

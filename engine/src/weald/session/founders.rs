@@ -8,7 +8,7 @@
 //! `retry/failover`.
 
 use super::lookup::Charge;
-use crate::core::{Answer, Caller, ConnId, Destination, Effects, Request, Tickets, codec, shard_of};
+use crate::core::{Answer, Caller, ConnId, Destination, Effects, PendingRequests, Request, codec, shard_of};
 use crate::weald::context::call::{Call, NAME_BYTES_MAX};
 use crate::weald::context::env::Env;
 use crate::weald::realm::loads::RealmIo;
@@ -231,7 +231,7 @@ impl Founders {
         &mut self,
         asker: Asker,
         device: PublicKey,
-        pending: &mut Tickets<Pending>,
+        pending: &mut PendingRequests<Pending>,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
@@ -292,7 +292,7 @@ impl Founders {
     fn workspaces_listed(
         &mut self,
         answer: Answer,
-        pending: &mut Tickets<Pending>,
+        pending: &mut PendingRequests<Pending>,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
@@ -314,7 +314,7 @@ impl Founders {
 
     /// Examines further workspaces for founders. After the last, answers the shards and nodes that have waited for the
     /// survey.
-    fn continue_survey(&mut self, pending: &mut Tickets<Pending>, env: &Env, fx: &mut dyn Effects) {
+    fn continue_survey(&mut self, pending: &mut PendingRequests<Pending>, env: &Env, fx: &mut dyn Effects) {
         while let Some(survey) = self.survey.as_mut().filter(|s| s.checking < CHECKS_MAX)
             && let Some(realm) = survey.unchecked.pop()
         {
@@ -364,7 +364,7 @@ impl Founders {
         &mut self,
         slot: Slot,
         is_known: bool,
-        pending: &mut Tickets<Pending>,
+        pending: &mut PendingRequests<Pending>,
         env: &Env,
         fx: &mut dyn Effects,
     ) {

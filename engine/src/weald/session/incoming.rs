@@ -12,7 +12,7 @@ use crate::weald::realm::group::Group;
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::names::group_key;
 use crate::weald::realm::tables::{GroupTable, RealmTable};
-use crate::weald::realm::{Device, Realm, terms};
+use crate::weald::realm::{Device, Realm, tenant_policy};
 use crate::weald::refusal::Refusal;
 use crate::weald::tenant::Tenants;
 use bytes::Bytes;
@@ -57,7 +57,8 @@ impl From<Refusal> for Unserved {
 /// Whether the relay, or a connection's workspace, is read-only.
 #[inline]
 pub(super) fn is_read_only(realm: Option<&Realm>, env: &Env) -> bool {
-    env.config.read_only || realm.is_some_and(|realm| realm.terms.state == terms::State::ReadOnly)
+    env.config.read_only
+        || realm.is_some_and(|realm| realm.tenant_policy.state == tenant_policy::State::ReadOnly)
 }
 
 impl Sessions {

@@ -13,7 +13,7 @@ use crate::weald::control::revoke_invite::Revocation;
 use crate::weald::limits::RECORD_INLINE_BYTES;
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
-use crate::weald::realm::terms::Intent;
+use crate::weald::realm::tenant_policy::Intent;
 use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::RealmId;
 use drover_wire::id::{GroupId, PublicKey, Token};
@@ -37,7 +37,7 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
         Request::Create { .. } | Request::Refresh { .. } => Intent::Write,
         _ => Intent::Read,
     };
-    if let Some(refusal) = realm.terms.state.refusal(intent) {
+    if let Some(refusal) = realm.tenant_policy.state.refusal(intent) {
         return Err(refusal.into());
     }
     if !is_authorizer && request != Request::Authority {

@@ -4,7 +4,7 @@
 use super::incoming::{Incoming, Unserved};
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Answer, Cause, ConnId, Effects, Request, Ticket};
+use crate::core::{Answer, Cause, ConnId, Effects, Request, RequestId};
 use crate::weald::connection::{Computation, Search, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
@@ -308,7 +308,7 @@ impl Weald {
     /// Resumes the frames and RECON answers that have waited for an index read.
     pub(crate) fn index_read(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         group: GroupIdx,
         answer: Answer,
         fx: &mut dyn Effects,
@@ -329,7 +329,7 @@ impl Weald {
             has_succeeded,
         }) = self
             .log
-            .index_read(ticket, group, answer, restored_seq, &self.env, fx)
+            .index_read(request_id, group, answer, restored_seq, &self.env, fx)
         else {
             return;
         };
@@ -350,12 +350,12 @@ impl Weald {
     pub(crate) fn files_searched(
         &mut self,
         conn: ConnId,
-        ticket: Ticket,
+        request_id: RequestId,
         results: impl Iterator<Item = (Search, Result<Vec<u64>, Fault>)>,
         fx: &mut dyn Effects,
     ) {
         if let Some((mut member, log, env)) = self.member(conn)
-            && log.files_searched(&mut member, ticket, results, env, fx)
+            && log.files_searched(&mut member, request_id, results, env, fx)
         {
             self.sessions.retry.push(conn);
         }
@@ -364,12 +364,12 @@ impl Weald {
     /// Passes the store's answer to a running DROP, and acts on what follows from it.
     pub(crate) fn drop_stored(
         &mut self,
-        ticket: Ticket,
+        request_id: RequestId,
         group: GroupIdx,
         answer: Result<Answer, Refusal>,
         fx: &mut dyn Effects,
     ) {
-        self.log.drop_stored(ticket, group, answer, &self.env, fx);
+        self.log.drop_stored(request_id, group, answer, &self.env, fx);
         self.answer_drops(fx);
     }
 
@@ -377,7 +377,9 @@ impl Weald {
     /// records is first checked and counted against the workspace's limits. `drop_stored` gets the outcome, whether
     /// that is the store's answer or a refusal.
     fn commit_anchors(&mut self, commit: AnchorCommit, fx: &mut dyn Effects) {
-        let AnchorCommit { ticket, group, .. } = commit;
+        let AnchorCommit {
+            request_id, group, ..
+        } = commit;
         let realm_idx = self.log.groups[group].realm;
 
         // The checkpoint and anchors that a DROP adds count against the limit on control records, so the size of the
@@ -387,7 +389,7 @@ impl Weald {
                 if is_counted {
                     weald.commit_anchors(commit, fx);
                 } else {
-                    weald.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx);
+                    weald.drop_stored(request_id, group, Err(Refusal::STORE_UNAVAILABLE), fx);
                 }
             });
             return;
@@ -397,11 +399,11 @@ impl Weald {
             let sizes = Sizes::of(&commit.partition, &commit.writes);
             // The limits of a realm that has left memory cannot be checked, so the client has to retry.
             let Some(realm) = self.realms.get_mut(realm_idx) else {
-                self.drop_stored(ticket, group, Err(Refusal::STORE_UNAVAILABLE), fx);
+                self.drop_stored(request_id, group, Err(Refusal::STORE_UNAVAILABLE), fx);
                 return;
             };
             if let Err(refusal) = self.env.require_control_room(realm, &sizes, Purpose::Drop) {
-                self.drop_stored(ticket, group, Err(refusal), fx);
+                self.drop_stored(request_id, group, Err(refusal), fx);
                 return;
             }
             self.env.charge_ingress(realm, &sizes);
@@ -414,7 +416,7 @@ impl Weald {
         let request = Request::Commit(commit.partition, commit.generation, batch);
         self.pending
             .submit(&mut self.realms, request, fx, move |weald, answer, fx| {
-                weald.drop_stored(ticket, group, Ok(answer), fx)
+                weald.drop_stored(request_id, group, Ok(answer), fx)
             });
     }
 

@@ -155,10 +155,10 @@ impl Weald {
 
         // The queue keeps one workspace's reads from crowding out the others'. A connection without a workspace is
         // limited only by the charge above.
-        let ticket = self.pending.issue(Pending::Then(on_answer));
+        let request_id = self.pending.issue(Pending::Then(on_answer));
         match self.sessions.get(conn).and_then(|session| session.realm) {
-            Some(realm_idx) => self.log.store_queue.submit(realm_idx, ticket, request, fx),
-            None => fx.request(ticket, request),
+            Some(realm_idx) => self.log.store_queue.submit(realm_idx, request_id, request, fx),
+            None => fx.request(request_id, request),
         }
     }
 

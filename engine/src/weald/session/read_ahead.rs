@@ -13,7 +13,7 @@
 //! Any other frame is *held*, and served in order once the request is answered.
 
 use super::Sessions;
-use crate::core::{ConnId, Effects, Inbound, Ticket};
+use crate::core::{ConnId, Effects, Inbound, RequestId};
 use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::objects::blob::task::BUSY;
 use crate::weald::{MEDIA_TAG, Weald};
@@ -66,7 +66,7 @@ impl Session {
 impl Weald {
     /// Resumes reading a connection while its BLOB request waits for `job`, in which the object store copies uploads
     /// to their final names. If the client sends another request, the waiting one is refused so as not to delay it.
-    pub(crate) fn read_ahead_during_copy(&mut self, conn: ConnId, job: Ticket, fx: &mut dyn Effects) {
+    pub(crate) fn read_ahead_during_copy(&mut self, conn: ConnId, job: RequestId, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn).filter(|s| s.state != State::Closed) else {
             return;
         };

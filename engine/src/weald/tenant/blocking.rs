@@ -26,7 +26,7 @@ use crate::weald::realm::directory::Directory;
 use crate::weald::realm::footprint::Census;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::names::group_key;
-use crate::weald::realm::terms::{Intent, State, Terms};
+use crate::weald::realm::tenant_policy::{Intent, State, TenantPolicy};
 use crate::weald::realm::{Realm, records};
 use drover_storage::blob::ObjectName;
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
@@ -40,7 +40,7 @@ impl Tenant {
     /// When the store does not answer or the workspace's state can't be read.
     pub fn read(store: &dyn Store, directory: &Directory, realm: &RealmId) -> Result<Self, StoreError> {
         let mut loaded = read_realm(store, directory, realm)?;
-        if loaded.terms.state != State::Deleting {
+        if loaded.tenant_policy.state != State::Deleting {
             take_census(store, &mut loaded)?;
         }
         let stored = wait(|done| store.get(totals_partition(realm), TOTALS.to_vec(), done))?;
@@ -93,8 +93,11 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
 
     let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
     let intent = if is_upload { Intent::Write } else { Intent::Read };
-    match get(records::TERMS)? {
-        Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(intent).is_none()),
+    match get(records::TENANT_POLICY)? {
+        Some(tenant_policy) => Ok(records::get::<TenantPolicy>(&tenant_policy)?
+            .state
+            .refusal(intent)
+            .is_none()),
         None => Ok(!is_upload || get(records::SALT)?.is_some()),
     }
 }

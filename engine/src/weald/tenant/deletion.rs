@@ -22,7 +22,7 @@ pub(crate) fn mark(realm: &RealmId) -> ControlBatch {
 pub fn last_batch(realm: &RealmId) -> ControlBatch {
     ControlBatch {
         directory: vec![(realm_key(realm), None)],
-        writes: [records::SALT, records::TERMS]
+        writes: [records::SALT, records::TENANT_POLICY]
             .map(|key| records::remove(key.to_vec()))
             .into(),
         ..ControlBatch::default()

@@ -1,5 +1,5 @@
 //! Replaces the bootstrap invite of a workspace that nobody has founded. One commit stores a new genesis key and its invite,
-//! and removes the old invite with all that was reserved on it. The workspace keeps its salt, terms and totals.
+//! and removes the old invite with all that was reserved on it. The workspace keeps its salt, policy and totals.
 
 use super::request::Answered;
 use super::{Notice, Tenants};

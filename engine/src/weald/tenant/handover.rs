@@ -5,13 +5,13 @@
 //! count a repeated message twice, so one is repeated only if it certainly did not arrive.
 
 use super::Tenants;
-use crate::core::{CallError, Destination};
+use crate::core::{Destination, RpcError};
 use crate::weald::context::Context;
 use crate::weald::context::call::Call;
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Totals;
-use crate::weald::realm::terms::State;
+use crate::weald::realm::tenant_policy::State;
 use drover_common::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
@@ -100,7 +100,7 @@ impl Tenants {
         };
         cx.call_node(Destination::owner(&id), &call, move |tenants, reply, cx| {
             tenants.handovers.call_ended(slot);
-            if reply == Err(CallError::NotDelivered) && attempt < ATTEMPTS_MAX {
+            if reply == Err(RpcError::NotDelivered) && attempt < ATTEMPTS_MAX {
                 tenants.attempt_handover(id, used, attempt + 1, cx);
             } else if reply.is_err() {
                 tracing::debug!("some usage may not have reached a workspace's owner");
@@ -116,7 +116,7 @@ impl Tenants {
     /// Adds usage that this shard did not count itself to a loaded realm's meter. It comes from the node that served
     /// the realm before, or from uploads and downloads of objects, which do not pass through the realm's connections.
     pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals, mono: MonoTime) {
-        if realm.terms.state != State::Deleting {
+        if realm.tenant_policy.state != State::Deleting {
             let meter = self.meter(realm.index);
             meter.counted = meter.counted.combine(totals, u64::saturating_add);
             meter.recent_refusals.add(totals.refusals, mono);

@@ -13,7 +13,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::inspect::RealmReport;
 use crate::weald::realm::ledger::Usage;
-use crate::weald::realm::terms::State;
+use crate::weald::realm::tenant_policy::State;
 use drover_storage::control::{ControlBatch, Outcome};
 use drover_storage::{Generation, Partition};
 
@@ -55,10 +55,10 @@ impl Tenants {
 
     /// Carries out a request once the realm is loaded.
     pub(crate) fn serve(&mut self, realm: &Realm, request: Request, cx: &mut Context<'_, Self>) {
-        let is_deleting = realm.terms.state == State::Deleting;
+        let is_deleting = realm.tenant_policy.state == State::Deleting;
         match request {
             Request::Change(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
-            Request::Change(change, reply) => cx.enqueue(realm.index, ChangeTerms { change, reply }),
+            Request::Change(change, reply) => cx.enqueue(realm.index, ChangePolicy { change, reply }),
             Request::ReplaceInvite(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
             Request::ReplaceInvite(minted, reply) => cx.enqueue(realm.index, ReplaceInvite { minted, reply }),
             Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SetQuota { limit, reply }),
@@ -67,7 +67,7 @@ impl Tenants {
                     state: Some(State::Deleting),
                     limits: Vec::new(),
                 };
-                cx.enqueue(realm.index, ChangeTerms { change, reply });
+                cx.enqueue(realm.index, ChangePolicy { change, reply });
             }
             Request::Free(reply) if is_deleting => self.free(realm, reply, cx),
             Request::Free(reply) => cx.reply(reply, Err(Refused::Unavailable)),
@@ -110,12 +110,12 @@ impl Tenants {
 }
 
 /// The operation that applies the operator's [`Change`] of state or limits, in the realm's queue.
-struct ChangeTerms {
+struct ChangePolicy {
     change: Change,
     reply: Answered<Tenant>,
 }
 
-impl Operation for ChangeTerms {
+impl Operation for ChangePolicy {
     type Part = Tenants;
 
     fn requester(&self) -> Requester {
@@ -124,18 +124,18 @@ impl Operation for ChangeTerms {
 
     fn decide(self: Box<Self>, _: &mut Tenants, realm: &mut Realm, cx: &mut Context<'_, Tenants>) {
         let Self { change, reply } = *self;
-        let mut terms = realm.terms;
-        terms.state = change.state.unwrap_or(terms.state);
-        // The media limit is not part of the terms. It is the ledger's quota record, which takes a write of its own.
-        let quota_write = terms.set_limits(&change.limits);
+        let mut tenant_policy = realm.tenant_policy;
+        tenant_policy.state = change.state.unwrap_or(tenant_policy.state);
+        // The media limit is not part of the policy. It is the ledger's quota record, which takes a write of its own.
+        let quota_write = tenant_policy.set_limits(&change.limits);
 
-        let is_deleting = terms.state == State::Deleting;
+        let is_deleting = tenant_policy.state == State::Deleting;
         let mut batch = if is_deleting {
             deletion::mark(&realm.id)
         } else {
             ControlBatch::default()
         };
-        batch.writes.push(terms.record());
+        batch.writes.push(tenant_policy.record());
         batch.writes.extend(quota_write.clone());
 
         // If the commit fails, `reply` is dropped without a call, which is how the operator learns of the failure.
@@ -143,11 +143,11 @@ impl Operation for ChangeTerms {
             realm.index,
             Commit::new(Requester::Background, batch),
             move |_, realm, cx| {
-                realm.terms = terms;
+                realm.tenant_policy = tenant_policy;
                 realm.ledger.committed(quota_write.as_slice());
-                cx.tell(Notice::TermsChanged(realm.index));
+                cx.tell(Notice::PolicyChanged(realm.index));
                 // The answer must show the change in force, so it waits until that notice has closed the connections
-                // that the new terms do not allow.
+                // that the new policy do not allow.
                 cx.afterwards(realm.index, move |tenants, realm, cx| {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {

@@ -133,7 +133,7 @@ impl Tenants {
                 log_bytes: tenant.report.log_bytes,
                 media_bytes: tenant.media_bytes,
                 control_bytes: tenant.control_bytes,
-                limits: tenant.terms.limits(tenant.media_limit),
+                limits: tenant.tenant_policy.limits(tenant.media_limit),
             });
         }
 

@@ -5,7 +5,7 @@ use crate::backup::relay_watch::WatchedFile;
 use crate::server::transfer::Tenant;
 use drover_engine::trueseal::blocking::FLOOR_REALM;
 use drover_engine::weald::removal::DELETING;
-use drover_engine::weald::tenant::ArchivedTerms;
+use drover_engine::weald::tenant::ArchivedPolicy;
 use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named, streams_of};
 use drover_engine::weald::workspace_name;
 use drover_engine::{skald, trueseal};
@@ -113,7 +113,7 @@ pub(super) struct Sorter<'a> {
     /// The workspaces that `--replace-workspace` selects. An empty set means that the import takes all tenants.
     wanted: BTreeSet<RealmId>,
     /// The state and the limits that those workspaces have in the source.
-    pub(super) terms: BTreeMap<RealmId, ArchivedTerms>,
+    pub(super) tenant_policy: BTreeMap<RealmId, ArchivedPolicy>,
     realms: BTreeMap<RealmId, TenantExtents>,
     streams: Vec<StreamExtent>,
     unfinished_inboxes: BTreeSet<Stream>,
@@ -152,9 +152,9 @@ impl<'a> Sorter<'a> {
         Self {
             file: BufWriter::with_capacity(256 << 10, scratch),
             bytes: 0,
-            terms: wanted
+            tenant_policy: wanted
                 .iter()
-                .map(|realm| (realm.clone(), ArchivedTerms::default()))
+                .map(|realm| (realm.clone(), ArchivedPolicy::default()))
                 .collect(),
             wanted,
             realms: BTreeMap::new(),
@@ -222,8 +222,8 @@ impl<'a> Sorter<'a> {
                 tenant.note_record(partition, key, value, extent);
 
                 // Only the main partition has the realm's own name.
-                if let Some(terms) = self.terms.get_mut(&RealmId(partition.into())) {
-                    terms.note(key, value);
+                if let Some(tenant_policy) = self.tenant_policy.get_mut(&RealmId(partition.into())) {
+                    tenant_policy.note(key, value);
                 }
                 true
             }

@@ -2,7 +2,7 @@
 //! workspace's usage totals.
 
 use super::Media;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::blob::References;
 use drover_engine::weald::tenant::Totals;
 use drover_storage::RealmId;
@@ -72,7 +72,8 @@ impl<'a> Moved<'a> {
         }
         if let Some(realm) = self.realm.clone() {
             let used = std::mem::take(&mut self.unreported);
-            self.media.post(Mail::used(realm, used, self.media.shards));
+            self.media
+                .post(EngineMessage::used(realm, used, self.media.shards));
         }
         self.reported = Instant::now();
     }

@@ -14,7 +14,7 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, restore_marker_realm};
 use drover_engine::weald::tenant::Request;
 use drover_engine::weald::workspace_name;
@@ -63,7 +63,10 @@ async fn restore_marker(
     };
 
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    media.post(Mail::restore_marker(passes, Box::new(|()| _ = sender.send(()))));
+    media.post(EngineMessage::restore_marker(
+        passes,
+        Box::new(|()| _ = sender.send(())),
+    ));
     receiver.await.map_err(|_| no_database())?;
     Ok(body.reply(json!({ "passes_remaining": passes })))
 }
@@ -83,7 +86,7 @@ async fn quota(State(media): State<Arc<Media>>, body: Bytes) -> Result<Json<Valu
 
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let request = Request::SetQuota(limit_bytes, Box::new(|usage| _ = sender.send(usage)));
-    media.post(request.mail(realm, media.shards));
+    media.post(request.engine_message(realm, media.shards));
     let usage = receiver.await.ok().and_then(Result::ok).ok_or_else(no_database)?;
 
     Ok(body.reply(json!({

@@ -6,7 +6,7 @@ use crate::conn::{C, Conn, Phase};
 use crate::outside::{FromPeer, Outside, ShardEvent};
 use crate::store::Store;
 use bytes::Bytes;
-use drover_engine::core::{CallError, Placement, shard_of};
+use drover_engine::core::{Placement, RpcError, shard_of};
 use drover_engine::{Protocol, Shard};
 use drover_storage::RealmId;
 use drover_storage::cluster::{Slot, SlotSet};
@@ -129,9 +129,9 @@ impl Host {
 
         let calls = &mut self.out.cluster().calls;
         let lost = Vec::from_iter(calls.extract_if(.., |_, call| shards.contains(&call.to)));
-        for (shard, ticket) in lost.into_iter().filter_map(|(_, call)| call.from) {
+        for (shard, request_id) in lost.into_iter().filter_map(|(_, call)| call.from) {
             self.out
-                .send_to(shard, FromPeer::Replied(ticket, Err(CallError::Unknown)));
+                .send_to(shard, FromPeer::Replied(request_id, Err(RpcError::Unknown)));
         }
         self.pump();
     }
@@ -190,7 +190,7 @@ impl Host {
             from: None,
             to: shard,
         });
-        self.receive(shard, FromPeer::Called(protocol, caller, request));
+        self.receive(shard, FromPeer::RpcReceived(protocol, caller, request));
         self.pump();
 
         let cluster = self.out.cluster();
@@ -232,13 +232,15 @@ impl Host {
                 self.out.attach_as(at, shard, id);
                 self.on(shard, |shard, now, fx| shard.stranded(now, id, fx));
             }
-            FromPeer::Called(protocol, caller, request) => {
+            FromPeer::RpcReceived(protocol, caller, request) => {
                 self.on(shard, |shard, now, fx| {
-                    shard.called(now, protocol, caller, request, fx)
+                    shard.on_rpc(now, protocol, caller, request, fx)
                 });
             }
-            FromPeer::Replied(ticket, reply) => {
-                self.on(shard, |shard, now, fx| shard.replied(now, ticket, reply, fx));
+            FromPeer::Replied(request_id, reply) => {
+                self.on(shard, |shard, now, fx| {
+                    shard.on_rpc_reply(now, request_id, reply, fx)
+                });
             }
         }
         self.settle();

@@ -6,7 +6,7 @@ use crate::outside::{Job, ShardEvent, Work};
 use crate::store::{Fault, Kind};
 use drover_engine::Event;
 use drover_engine::core::wake::Wake;
-use drover_engine::core::{Answer, Mail, Request, Ticket};
+use drover_engine::core::{Answer, EngineMessage, Request, RequestId};
 use drover_storage::RealmId;
 
 /// The requests that are held back: neither run nor answered.
@@ -92,7 +92,7 @@ impl Host {
         };
         let answer = self.execute(job.shard, request);
         move |host: &mut Self| {
-            host.answer(job.shard, job.ticket, answer);
+            host.answer(job.shard, job.request_id, answer);
             host.pump();
         }
     }
@@ -100,7 +100,7 @@ impl Host {
     /// The oldest waiting request of this kind gets this answer, without having been run.
     pub fn forge_answer(&mut self, kind: Kind, answer: Answer) {
         let job = self.take_oldest(kind);
-        self.answer(job.shard, job.ticket, answer);
+        self.answer(job.shard, job.request_id, answer);
         self.pump();
     }
 
@@ -147,10 +147,10 @@ impl Host {
         }
     }
 
-    /// Posts mail to a shard of a node, as the operator API does. It is delivered in the next turn.
-    pub fn post_to(&mut self, node: usize, shard: usize, mail: Mail) {
+    /// Posts engine message to a shard of a node, as the operator API does. It is delivered in the next turn.
+    pub fn post_to(&mut self, node: usize, shard: usize, engine_message: EngineMessage) {
         let shard = self.out.shards_of(node).start + shard;
-        self.out.letters[shard].push_back(ShardEvent::Posted(mail));
+        self.out.letters[shard].push_back(ShardEvent::Posted(engine_message));
     }
 
     pub fn letters(&self, shard: usize) -> usize {
@@ -184,16 +184,16 @@ impl Host {
     }
 
     pub(super) fn run(&mut self, job: Job) {
-        let ticket = job.ticket;
+        let request_id = job.request_id;
         match job.work {
             Work::Code(check) => {
                 self.out.hashes += 1;
                 let matches = self.code_verdict.unwrap_or_else(|| invites::matches(&check));
-                self.handle(job.shard, Event::Offloaded { ticket, matches });
+                self.handle(job.shard, Event::Offloaded { request_id, matches });
             }
             Work::Store(request) => {
                 let answer = self.execute(job.shard, request);
-                self.answer(job.shard, ticket, answer);
+                self.answer(job.shard, request_id, answer);
             }
         }
     }
@@ -208,8 +208,8 @@ impl Host {
         answer
     }
 
-    fn answer(&mut self, shard: usize, ticket: Ticket, answer: Answer) {
-        self.on(shard, |shard, now, fx| shard.stored(now, ticket, answer, fx));
+    fn answer(&mut self, shard: usize, request_id: RequestId, answer: Answer) {
+        self.on(shard, |shard, now, fx| shard.stored(now, request_id, answer, fx));
         self.settle();
     }
 }

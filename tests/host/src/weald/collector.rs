@@ -1,7 +1,7 @@
 //! Runs the collector at the operator's request.
 
 use super::World;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::weald::collector::Collected;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -18,8 +18,8 @@ impl World {
     pub fn begin_pass(&mut self, pass: Pass) -> Receiver<Collected> {
         let (sender, receiver) = channel();
         let reply = Box::new(move |collected| _ = sender.send(collected));
-        let (shard, mail) = Mail::collect(pass == Pass::Listing, reply);
-        self.post(shard, mail);
+        let (shard, engine_message) = EngineMessage::collect(pass == Pass::Listing, reply);
+        self.post(shard, engine_message);
         self.pump();
         receiver
     }

@@ -2,7 +2,7 @@
 //! requests and answers, because nothing tells clients when a deletion is durable.
 
 use super::io::{At, Io};
-use drover_engine::core::{Answer, Request, Ticket};
+use drover_engine::core::{Answer, Request, RequestId};
 use drover_storage::stream::{Delete, Stream};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -20,13 +20,13 @@ enum PendingRequest {
 
 #[derive(Default)]
 pub(super) struct Deletions {
-    /// The unanswered requests, by shard and ticket.
+    /// The unanswered requests, by shard and request id.
     pending: BTreeMap<(At, u64), PendingRequest>,
     confirmed: BTreeMap<Stream, Vec<RangeInclusive<u64>>>,
 }
 
 impl Deletions {
-    pub(super) fn asked(&mut self, at: At, ticket: Ticket, request: &Request) {
+    pub(super) fn asked(&mut self, at: At, request_id: RequestId, request: &Request) {
         let pending = match request {
             Request::Append(parts) => {
                 PendingRequest::Append(parts.iter().map(|part| part.deletes.clone()).collect())
@@ -39,14 +39,14 @@ impl Deletions {
             },
             _ => return,
         };
-        self.pending.insert((at, ticket.0), pending);
+        self.pending.insert((at, request_id.0), pending);
     }
 }
 
 impl Io {
     /// Records the deletions that an answer confirms, or checks that it holds no deleted record.
-    pub(super) fn check_answer(&mut self, at: At, ticket: Ticket, answer: &Answer) {
-        match (self.deletions.pending.remove(&(at, ticket.0)), answer) {
+    pub(super) fn check_answer(&mut self, at: At, request_id: RequestId, answer: &Answer) {
+        match (self.deletions.pending.remove(&(at, request_id.0)), answer) {
             (Some(PendingRequest::Append(parts)), Answer::Append(outcomes)) => {
                 let applied = parts.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
                 for delete in applied.flat_map(|(deletes, _)| deletes) {

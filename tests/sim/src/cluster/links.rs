@@ -12,7 +12,7 @@ use drover_engine::core::effects::{
 use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{
-    CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
+    Caller, CloseHow, CloseReason, Destination, EngineMessage, Migration, Request, RequestId, RpcError,
 };
 use drover_engine::{Cause, ConnId, Event as ShardEvent};
 use drover_storage::cluster::{Membership, NodeId, Owner, View};
@@ -30,14 +30,14 @@ const CALL_MS: u64 = 20_000;
 /// The engine's id for a connection. In this simulation it is the same on every shard.
 pub(super) fn conn_id(line: Line) -> ConnId {
     ConnId {
-        slot: line as u32,
+        index: line as u32,
         generation: 0,
     }
 }
 
 enum Cargo {
     Session(Line),
-    Call(Ticket),
+    Call(RequestId),
 }
 
 /// A forwarded session, or a request to another node, that waits until its destination can be reached.
@@ -51,7 +51,7 @@ pub(super) struct Route {
 /// A request from one node to another that has been sent and awaits its reply.
 struct Call {
     from: At,
-    ticket: Ticket,
+    request_id: RequestId,
     to: usize,
 }
 
@@ -194,21 +194,21 @@ impl Io {
                 (_, &Cargo::Session(line)) if !self.conns[line].is_forwarded => {}
                 (None, _) if self.now_ms < route.until_ms => self.shard(from).routes.push(route),
                 (None, &Cargo::Session(line)) => self.close_for_retry(line),
-                (None, &Cargo::Call(ticket)) => {
-                    self.post(from, Input::Replied(ticket, Err(CallError::NotDelivered)))
+                (None, &Cargo::Call(request_id)) => {
+                    self.post(from, Input::Replied(request_id, Err(RpcError::NotDelivered)))
                 }
                 (Some(to @ (to_process, _)), &Cargo::Session(line)) => {
                     self.conns[line].owner = Some(to_process);
                     self.post(to, Input::Joined(line, route.to, route.bytes));
                 }
-                (Some(to @ (to_process, _)), &Cargo::Call(ticket)) => {
+                (Some(to @ (to_process, _)), &Cargo::Call(request_id)) => {
                     self.links.last_call_id += 1;
                     let call = self.links.last_call_id;
                     self.links.calls.insert(
                         call,
                         Call {
                             from,
-                            ticket,
+                            request_id,
                             to: to_process,
                         },
                     );
@@ -216,7 +216,7 @@ impl Io {
                     self.after(CALL_MS, Event::CallExpires(call));
                     self.post(
                         to,
-                        Input::Called(ticket.protocol(), Caller(call), route.to, route.bytes),
+                        Input::RpcReceived(request_id.protocol(), Caller(call), route.to, route.bytes),
                     );
                 }
             }
@@ -224,19 +224,19 @@ impl Io {
     }
 
     /// Passes the reply to the calling shard. Returns that shard's process, unless the call has already ended.
-    fn end_call(&mut self, call: u64, reply: Result<Bytes, CallError>) -> Option<usize> {
+    fn end_call(&mut self, call: u64, reply: Result<Bytes, RpcError>) -> Option<usize> {
         let call = self.links.calls.remove(&call)?;
-        self.post(call.from, Input::Replied(call.ticket, reply));
+        self.post(call.from, Input::Replied(call.request_id, reply));
         Some(call.from.0)
     }
 
     pub(super) fn abandon_call(&mut self, call: u64) {
-        self.end_call(call, Err(CallError::Unknown));
+        self.end_call(call, Err(RpcError::Unknown));
     }
 
     /// Fails a call that reached a node which does not serve its slot, and has the calling node reread the cluster map.
     pub(super) fn refuse_call(&mut self, call: u64) {
-        if let Some(caller) = self.end_call(call, Err(CallError::NotDelivered)) {
+        if let Some(caller) = self.end_call(call, Err(RpcError::NotDelivered)) {
             self.refresh(caller);
         }
     }
@@ -293,9 +293,9 @@ pub(super) struct ShardEffects<'a> {
 
 impl ShardEffects<'_> {
     /// Hands a request to the process's store, on behalf of `realm` if one is given.
-    fn submit(&mut self, realm: Option<&RealmId>, ticket: Ticket, request: Request) {
+    fn submit(&mut self, realm: Option<&RealmId>, request_id: RequestId, request: Request) {
         self.io.partitions.asked(&request);
-        self.io.deletions.asked(self.at, ticket, &request);
+        self.io.deletions.asked(self.at, request_id, &request);
 
         let (process, shard) = self.at;
         let process = &self.io.processes[process];
@@ -303,13 +303,13 @@ impl ShardEffects<'_> {
         let (store, _) = process.store.as_ref().expect("shards follow the store");
         let of_realm = realm.and_then(|realm| store.for_realm(realm));
         request.submit(of_realm.as_deref().unwrap_or(&**store), move |answer| {
-            drop(outputs.send(Output::Stored(shard, ticket, answer)))
+            drop(outputs.send(Output::Stored(shard, request_id, answer)))
         });
     }
 
     /// The connection, if this shard has its session.
     fn line(&self, conn: ConnId) -> Option<Line> {
-        Some(conn.slot as Line).filter(|line| self.io.conns[*line].holder == Some(self.at))
+        Some(conn.index as Line).filter(|line| self.io.conns[*line].holder == Some(self.at))
     }
 
     fn notify(&mut self, event: ShardEvent) {
@@ -403,12 +403,12 @@ impl StreamEffects for ShardEffects<'_> {}
 impl TenantEffects for ShardEffects<'_> {}
 
 impl StoreEffects for ShardEffects<'_> {
-    fn request(&mut self, ticket: Ticket, request: Request) {
-        self.submit(None, ticket, request);
+    fn request(&mut self, request_id: RequestId, request: Request) {
+        self.submit(None, request_id, request);
     }
 
-    fn read_for(&mut self, realm: &RealmId, ticket: Ticket, request: Request) {
-        self.submit(Some(realm), ticket, request);
+    fn read_for(&mut self, realm: &RealmId, request_id: RequestId, request: Request) {
+        self.submit(Some(realm), request_id, request);
     }
 }
 
@@ -420,16 +420,18 @@ impl ThreadEffects for ShardEffects<'_> {
         }
     }
 
-    fn post(&mut self, shard: usize, mail: Mail) {
-        self.io
-            .post((self.at.0, shard), Input::Event(ShardEvent::Posted(mail)));
+    fn post(&mut self, shard: usize, engine_message: EngineMessage) {
+        self.io.post(
+            (self.at.0, shard),
+            Input::Event(ShardEvent::Posted(engine_message)),
+        );
     }
 
     fn wake(&mut self, _: Vec<Wake>) {}
 
-    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+    fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool {
         let matches = crate::weald::codes::matches(&crate::weald::codes::code_check(check));
-        self.notify(ShardEvent::Offloaded { ticket, matches });
+        self.notify(ShardEvent::Offloaded { request_id, matches });
         true
     }
 }
@@ -442,8 +444,8 @@ impl ClusterEffects for ShardEffects<'_> {
         }
     }
 
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
-        self.add_route(Cargo::Call(ticket), to, request);
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
+        self.add_route(Cargo::Call(request_id), to, request);
     }
 
     fn reply(&mut self, caller: Caller, reply: Bytes) {

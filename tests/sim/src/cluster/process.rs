@@ -9,7 +9,7 @@ use crate::rng::Rng;
 use bytes::Bytes;
 use drover_backends::scylla::simulated::{self, Columns, Environment, Request, Response};
 use drover_backends::scylla::{Node, NodeOptions, NodeState, Options, Scylla};
-use drover_engine::core::{Answer, CallError, Caller, Destination, Migration, Ticket};
+use drover_engine::core::{Answer, Caller, Destination, Migration, RequestId, RpcError};
 use drover_engine::{MonoTime, WallTime};
 use drover_engine::{Now, Opening, Protocol};
 use drover_storage::Generation;
@@ -46,9 +46,9 @@ pub(super) enum Input {
     Joined(Line, Destination, Bytes),
     Orphaned(Line),
     Written(Line),
-    Called(Protocol, Caller, Destination, Bytes),
-    Replied(Ticket, Result<Bytes, CallError>),
-    Stored(Ticket, Answer),
+    RpcReceived(Protocol, Caller, Destination, Bytes),
+    Replied(RequestId, Result<Bytes, RpcError>),
+    Stored(RequestId, Answer),
     Event(drover_engine::Event),
 }
 
@@ -60,7 +60,7 @@ pub(super) enum Output {
     Renew(u64),
     Survey(Box<dyn FnOnce(Survey) + Send>),
     Calls(Box<dyn FnOnce(SlotSet) + Send>),
-    Stored(usize, Ticket, Answer),
+    Stored(usize, RequestId, Answer),
     Exited(String),
 }
 

@@ -108,9 +108,9 @@ impl World {
             }
             // No simulated client makes voice calls, so only `join_a_crowd` reports slots that have one.
             Output::Calls(done) => done(io.reported_calls()),
-            Output::Stored(shard, ticket, answer) => {
-                io.check_answer((process, shard), ticket, &answer);
-                io.post((process, shard), Input::Stored(ticket, answer));
+            Output::Stored(shard, request_id, answer) => {
+                io.check_answer((process, shard), request_id, &answer);
+                io.post((process, shard), Input::Stored(request_id, answer));
             }
             Output::Exited(reason) => {
                 io.note(process, || format!("process {process} exits: {reason}"));
@@ -304,10 +304,12 @@ impl Turn<'_> {
                 shard.written(now, conn_id(line), fx)
             }
             Input::Written(_) => {}
-            Input::Called(_, Caller(call), to, _) if !fx.io.serves(at, to) => fx.io.refuse_call(call),
-            Input::Called(protocol, caller, _, request) => shard.called(now, protocol, caller, request, fx),
-            Input::Replied(ticket, reply) => shard.replied(now, ticket, reply, fx),
-            Input::Stored(ticket, answer) => shard.stored(now, ticket, answer, fx),
+            Input::RpcReceived(_, Caller(call), to, _) if !fx.io.serves(at, to) => fx.io.refuse_call(call),
+            Input::RpcReceived(protocol, caller, _, request) => {
+                shard.on_rpc(now, protocol, caller, request, fx)
+            }
+            Input::Replied(request_id, reply) => shard.on_rpc_reply(now, request_id, reply, fx),
+            Input::Stored(request_id, answer) => shard.stored(now, request_id, answer, fx),
             Input::Event(event) => shard.handle(now, event, fx),
         }
     }

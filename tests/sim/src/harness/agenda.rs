@@ -1,6 +1,6 @@
 //! The event queue. Simultaneous events run in the order they were added.
 
-use drover_engine::core::Ticket;
+use drover_engine::core::RequestId;
 use drover_storage::StoreError;
 use drover_storage::ids::{Inspection, Output, Task};
 use drover_storage::log::IndexEntry;
@@ -24,14 +24,14 @@ pub(super) enum Scheduled {
     /// A job on the id files runs.
     IdJob {
         shard: usize,
-        ticket: Ticket,
+        request_id: RequestId,
         task: Box<Task>,
         process: u64,
     },
     /// The result of such a job reaches its shard.
     IdJobDone {
         shard: usize,
-        ticket: Ticket,
+        request_id: RequestId,
         output: Output,
         process: u64,
     },
@@ -42,7 +42,7 @@ pub(super) enum Scheduled {
     /// An invite code has been hashed.
     Hashed {
         shard: usize,
-        ticket: Ticket,
+        request_id: RequestId,
         matches: bool,
         process: u64,
     },

@@ -4,7 +4,7 @@ use super::agenda::Scheduled;
 use super::host::{Host, Queued};
 use crate::plan::Fault;
 use crate::store::Verdict;
-use drover_engine::core::{Request, Ticket};
+use drover_engine::core::{Request, RequestId};
 use drover_storage::StoreError;
 use drover_storage::ids::{IdFiles, Job, Output, Task};
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use std::sync::Arc;
 pub(super) const ID_OPERATIONS_MAX: usize = 16;
 
 impl Host {
-    /// Submits a shard's request. Without a ticket, the store's answer is dropped.
-    pub(super) fn ask_store(&mut self, shard: usize, ticket: Option<Ticket>, request: Request) {
-        let request = match (request, ticket) {
-            (Request::Ids(task), Some(ticket)) => {
+    /// Submits a shard's request. Without a request id, the store's answer is dropped.
+    pub(super) fn ask_store(&mut self, shard: usize, request_id: Option<RequestId>, request: Request) {
+        let request = match (request, request_id) {
+            (Request::Ids(task), Some(request_id)) => {
                 let process = self.process;
                 self.after(
                     20,
                     20_000,
                     Scheduled::IdJob {
                         shard,
-                        ticket,
+                        request_id,
                         task,
                         process,
                     },
@@ -42,8 +42,8 @@ impl Host {
         let mailbox = self.mailboxes[shard].sender.clone();
         self.note("store request of shard", shard, &[]);
         request.submit(&self.store.caller(shard), move |answer| {
-            if let Some(ticket) = ticket {
-                let _ = mailbox.send(Queued::Stored(ticket, answer));
+            if let Some(request_id) = request_id {
+                let _ = mailbox.send(Queued::Stored(request_id, answer));
             }
         });
 
@@ -65,7 +65,7 @@ impl Host {
 
     /// Runs a job on the id files, during which their disk may fail. The shard learns of the result later, so that
     /// other jobs can find the files changed before it does.
-    pub(super) fn run_id_job(&mut self, shard: usize, ticket: Ticket, task: Task) {
+    pub(super) fn run_id_job(&mut self, shard: usize, request_id: RequestId, task: Task) {
         let (fault, operations_max) = match task.job() {
             Job::Add(_) => (Fault::FailedWrite, ID_OPERATIONS_MAX),
             Job::Erase(_) => (Fault::FailedWrite, 1),
@@ -97,7 +97,7 @@ impl Host {
             20_000,
             Scheduled::IdJobDone {
                 shard,
-                ticket,
+                request_id,
                 output,
                 process,
             },

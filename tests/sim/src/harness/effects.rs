@@ -12,7 +12,7 @@ use drover_engine::core::effects::{
 };
 use drover_engine::core::outbox::{Capacity, Outbound};
 use drover_engine::core::wake::Wake;
-use drover_engine::core::{CloseHow, CloseReason, ConnId, Mail, Migration, Request, Ticket};
+use drover_engine::core::{CloseHow, CloseReason, ConnId, EngineMessage, Migration, Request, RequestId};
 
 /// How long the output of a closed connection may take to leave, as in the transport.
 const FLUSH_US: u64 = 5_000_000;
@@ -177,17 +177,17 @@ impl StreamEffects for ShardEffects<'_> {}
 impl TenantEffects for ShardEffects<'_> {}
 
 impl StoreEffects for ShardEffects<'_> {
-    fn request(&mut self, ticket: Ticket, mut request: Request) {
+    fn request(&mut self, request_id: RequestId, mut request: Request) {
         let early_answer = self
             .scenario
-            .request((self.shard, ticket), &mut request, self.host);
+            .request((self.shard, request_id), &mut request, self.host);
 
         // The request goes to the store even if the scenario has already answered it. In that case it goes without a
-        // ticket, so that the store's answer is dropped and the engine gets only one.
-        let store_ticket = early_answer.is_none().then_some(ticket);
-        self.host.ask_store(self.shard, store_ticket, request);
+        // request id, so that the store's answer is dropped and the engine gets only one.
+        let store_request_id = early_answer.is_none().then_some(request_id);
+        self.host.ask_store(self.shard, store_request_id, request);
         if let Some(answer) = early_answer {
-            self.host.queue(self.shard, Queued::Stored(ticket, answer));
+            self.host.queue(self.shard, Queued::Stored(request_id, answer));
         }
     }
 }
@@ -200,15 +200,15 @@ impl ThreadEffects for ShardEffects<'_> {
         }
     }
 
-    fn post(&mut self, shard: usize, mail: Mail) {
-        self.host.post(shard, mail);
+    fn post(&mut self, shard: usize, engine_message: EngineMessage) {
+        self.host.post(shard, engine_message);
     }
 
     fn wake(&mut self, wakes: Vec<Wake>) {
         self.scenario.wakes(self.shard, wakes, self.host);
     }
 
-    fn offload(&mut self, ticket: Ticket, check: Box<dyn SlowCheck>) -> bool {
+    fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool {
         // Sometimes refuse, as if too many checks were in progress.
         if self.host.faults.chance(0.05) {
             return false;
@@ -216,7 +216,7 @@ impl ThreadEffects for ShardEffects<'_> {
 
         let hashed = Scheduled::Hashed {
             shard: self.shard,
-            ticket,
+            request_id,
             matches: self
                 .scenario
                 .code_matches(&crate::weald::codes::code_check(check)),

@@ -12,7 +12,7 @@ use crate::rng::Rng;
 use crate::store::SimStore;
 use crate::trace::{Text, Trace};
 use bytes::Bytes;
-use drover_engine::core::{Answer, Mail, Migration, Now, Opening, Ticket};
+use drover_engine::core::{Answer, EngineMessage, Migration, Now, Opening, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
 
@@ -23,9 +23,9 @@ const TRACED_BYTES: usize = 48;
 pub(super) enum Queued {
     Opened(Line, Opening),
     Arrived(Line, Box<Migration>),
-    Posted(Mail),
-    Stored(Ticket, Answer),
-    Offloaded(Ticket, bool),
+    Posted(EngineMessage),
+    Stored(RequestId, Answer),
+    Offloaded(RequestId, bool),
 }
 
 /// The channel in which events wait for a shard's next turn.
@@ -195,9 +195,9 @@ impl Host {
         self.after(50_001, 100_000, Scheduled::RelaySeesReset(line));
     }
 
-    /// Mails a shard. The mail is lost if the process is down.
-    pub fn post(&mut self, shard: usize, mail: Mail) {
-        self.queue(shard, Queued::Posted(mail));
+    /// Engine messages a shard. The engine message is lost if the process is down.
+    pub fn post(&mut self, shard: usize, engine_message: EngineMessage) {
+        self.queue(shard, Queued::Posted(engine_message));
     }
 
     /// Adds a line to the trace: `what`, then `number`, then a description of the message `bytes` unless it is empty.

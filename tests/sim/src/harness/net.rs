@@ -106,7 +106,7 @@ pub(crate) struct Net {
     by_id: BTreeMap<(usize, ConnId), Line>,
     /// For each shard, the ids that can be used again.
     free: Vec<Vec<ConnId>>,
-    /// For each shard, how many values of `ConnId::slot` it has used so far, which is also the next new value.
+    /// For each shard, how many values of `ConnId::index` it has used so far, which is also the next new value.
     opened: Vec<u32>,
     /// Connections to report to the engine as closed.
     pub(crate) closed: VecDeque<Line>,
@@ -196,9 +196,9 @@ impl Net {
             return id;
         }
 
-        let slot = self.opened[shard];
+        let index = self.opened[shard];
         self.opened[shard] += 1;
-        ConnId { slot, generation: 0 }
+        ConnId { index, generation: 0 }
     }
 
     /// Frees the connection's id on its shard.
@@ -206,7 +206,7 @@ impl Net {
         let Conn { shard, id, .. } = self.conns[line];
         if self.by_id.remove(&(shard, id)).is_some() {
             self.free[shard].push(ConnId {
-                slot: id.slot,
+                index: id.index,
                 generation: id.generation + 1,
             });
         }

@@ -15,7 +15,7 @@ impl World {
     pub(super) fn turn(&mut self, shard: usize) {
         self.host.note("turn of shard", shard, &[]);
         self.scenario.turn_began(&mut self.host);
-        self.read_mail(shard);
+        self.read_engine_message(shard);
         self.deliver_follow_ups();
 
         self.read_sockets(shard);
@@ -69,15 +69,15 @@ impl World {
 
     /// Hands the engine the events that are in the shard's mailbox when its turn begins. If `Fault::Order` strikes, a
     /// random number of the newest events are put back for another turn.
-    fn read_mail(&mut self, shard: usize) {
-        let mut mail: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
-        if mail.len() > 1 && self.host.strikes(Fault::Order) {
-            for later in mail.split_off(1 + self.host.faults.below(mail.len())) {
+    fn read_engine_message(&mut self, shard: usize) {
+        let mut engine_message: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
+        if engine_message.len() > 1 && self.host.strikes(Fault::Order) {
+            for later in engine_message.split_off(1 + self.host.faults.below(engine_message.len())) {
                 self.host.queue(shard, later);
             }
         }
 
-        for event in mail {
+        for event in engine_message {
             match event {
                 Queued::Opened(line, _) if !self.host.net.conns[line].is_open() => {}
                 Queued::Opened(line, opening) => {
@@ -93,14 +93,15 @@ impl World {
                     self.host.net.mark_readable(line);
                     self.notify_engine(line, |conn| Event::Arrived { conn, session });
                 }
-                Queued::Posted(mail) => self.handle(shard, Event::Posted(mail)),
-                Queued::Offloaded(ticket, matches) => {
-                    self.handle(shard, Event::Offloaded { ticket, matches })
+                Queued::Posted(engine_message) => self.handle(shard, Event::Posted(engine_message)),
+                Queued::Offloaded(request_id, matches) => {
+                    self.handle(shard, Event::Offloaded { request_id, matches })
                 }
-                Queued::Stored(ticket, mut answer) => {
+                Queued::Stored(request_id, mut answer) => {
                     // The scenario sees the answer first, and may change it.
-                    self.scenario.answer((shard, ticket), &mut answer, &mut self.host);
-                    self.on_shard(shard, |shard, now, fx| shard.stored(now, ticket, answer, fx));
+                    self.scenario
+                        .answer((shard, request_id), &mut answer, &mut self.host);
+                    self.on_shard(shard, |shard, now, fx| shard.stored(now, request_id, answer, fx));
                 }
             }
             self.deliver_follow_ups();

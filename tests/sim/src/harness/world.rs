@@ -217,24 +217,26 @@ impl World {
             Scheduled::Writes { shard, process } if process == host.process => host.end_writes(shard),
             Scheduled::Hashed {
                 shard,
-                ticket,
+                request_id,
                 matches,
                 process,
             } if process == host.process => {
-                host.queue(shard, Queued::Offloaded(ticket, matches));
+                host.queue(shard, Queued::Offloaded(request_id, matches));
             }
             Scheduled::IdJob {
                 shard,
-                ticket,
+                request_id,
                 task,
                 process,
-            } if process == host.process => host.run_id_job(shard, ticket, *task),
+            } if process == host.process => host.run_id_job(shard, request_id, *task),
             Scheduled::IdJobDone {
                 shard,
-                ticket,
+                request_id,
                 output,
                 process,
-            } if process == host.process => host.queue(shard, Queued::Stored(ticket, Answer::Ids(output))),
+            } if process == host.process => {
+                host.queue(shard, Queued::Stored(request_id, Answer::Ids(output)))
+            }
             Scheduled::IdInspection(stream) => host.inspect_id_files(stream),
             Scheduled::IdErasure { inspected, process } if process == host.process => {
                 host.erase_ids(&inspected)

@@ -52,10 +52,10 @@ pub struct State {
     /// The running relay process's `Directory`, from which the number of open calls is read. It is `None` while the
     /// process is down.
     pub(super) directory: Option<Arc<Directory>>,
-    /// For each pending append, by shard and ticket, the workspaces that it writes to, each with the category of push
+    /// For each pending append, by shard and request id, the workspaces that it writes to, each with the category of push
     /// notification that the write causes.
     pub(super) appends: BTreeMap<(usize, u64), BTreeSet<(usize, Category)>>,
-    /// For each pending store request, by shard and ticket, the workspaces that it writes to, or whose control records
+    /// For each pending store request, by shard and request id, the workspaces that it writes to, or whose control records
     /// or usage it reads. The model of wakes is told if the request fails.
     pub(super) concerned: BTreeMap<(usize, u64), Vec<usize>>,
 }
@@ -119,8 +119,8 @@ impl Environment<'_> {
         }
 
         let request = Request::Create(Box::new(minted), Box::new(|_| {}));
-        let (shard, mail) = request.mail(realm, self.host.plan.shards);
-        self.host.post(shard, mail);
+        let (shard, engine_message) = request.engine_message(realm, self.host.plan.shards);
+        self.host.post(shard, engine_message);
         false
     }
 }

@@ -134,7 +134,7 @@ impl Environment<'_> {
 
     /// Notes which workspaces a store request concerns and, for an append, which categories of wake (push notification)
     /// it causes in each. `answered` uses both.
-    pub(super) fn asked(&mut self, (shard, ticket): Call, request: &Request) {
+    pub(super) fn asked(&mut self, (shard, request_id): Call, request: &Request) {
         let realms = match request {
             Request::Append(parts) => {
                 let streams = parts
@@ -149,7 +149,9 @@ impl Environment<'_> {
                     };
                     Some((*self.state.groups.get(&GroupId(stream.key))?, category))
                 });
-                self.state.appends.insert((shard, ticket.0), appended.collect());
+                self.state
+                    .appends
+                    .insert((shard, request_id.0), appended.collect());
                 parts.iter().map(|part| part.realm.clone()).collect()
             }
             Request::Commit(partition, ..)
@@ -161,17 +163,21 @@ impl Environment<'_> {
         };
 
         let concerned = realms.iter().filter_map(codes::workspace_of).collect();
-        self.state.concerned.insert((shard, ticket.0), concerned);
+        self.state.concerned.insert((shard, request_id.0), concerned);
     }
 
     /// Reports an answer of the store to the model, just before the shard gets it. The answer decides which wakes are
     /// required and which envelopes a pending DROP covers.
-    pub(super) fn answered(&mut self, (shard, ticket): Call, answer: &Answer) {
-        let appended = self.state.appends.remove(&(shard, ticket.0)).unwrap_or_default();
+    pub(super) fn answered(&mut self, (shard, request_id): Call, answer: &Answer) {
+        let appended = self
+            .state
+            .appends
+            .remove(&(shard, request_id.0))
+            .unwrap_or_default();
         let concerned = self
             .state
             .concerned
-            .remove(&(shard, ticket.0))
+            .remove(&(shard, request_id.0))
             .unwrap_or_default();
 
         let wakes = &mut self.model.wakes;

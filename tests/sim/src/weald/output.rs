@@ -10,7 +10,7 @@ use super::tag;
 use crate::harness::{Line, messages};
 use bytes::Bytes;
 use drover_engine::MonoTime;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
 use drover_wire::weald::frame::Frame;
@@ -186,8 +186,9 @@ impl Environment<'_> {
             // Sometimes the gateway does not know the handle.
             if self.host.rng.chance(0.03) {
                 self.model.wakes.forgets(&handle);
-                let (shard, mail) = Mail::forget_handle(wake.realm, wake.handle, self.host.plan.shards);
-                self.host.post(shard, mail);
+                let (shard, engine_message) =
+                    EngineMessage::forget_handle(wake.realm, wake.handle, self.host.plan.shards);
+                self.host.post(shard, engine_message);
             }
         }
     }

@@ -13,7 +13,7 @@ use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
-use drover_engine::core::{Caller, ConnId, Connections, Destination, Flow, Ticket};
+use drover_engine::core::{Caller, ConnId, Connections, Destination, Flow, RequestId};
 use drover_media::QueueLimit;
 use hashbrown::HashMap;
 use std::any::Any;
@@ -323,7 +323,7 @@ impl Accepting {
                 count(&self.state.counters.orphaned, 1);
                 Some(PeerEvent::Orphaned(conn))
             }
-            Notice::Called {
+            Notice::RpcReceived {
                 id,
                 slot,
                 protocol,
@@ -335,27 +335,27 @@ impl Accepting {
                 self.work += 1;
                 let caller = Caller(self.last_caller_id);
                 self.callers.insert(caller, (writer, id));
-                Some(PeerEvent::Called {
+                Some(PeerEvent::RpcReceived {
                     protocol,
                     slot,
                     caller,
                     request,
                 })
             }
-            Notice::Replied(ticket, reply) => Some(PeerEvent::Replied(ticket, reply)),
+            Notice::Replied(request_id, reply) => Some(PeerEvent::Replied(request_id, reply)),
         }
     }
 }
 
 /// Packs a connection's id into the key by which the link thread names that connection's inbox to the shard.
 fn key_of_conn(conn: ConnId) -> u64 {
-    u64::from(conn.slot) << 32 | u64::from(conn.generation)
+    u64::from(conn.index) << 32 | u64::from(conn.generation)
 }
 
 /// The inverse of [`key_of_conn`].
 fn conn_of_key(key: u64) -> ConnId {
     ConnId {
-        slot: (key >> 32) as u32,
+        index: (key >> 32) as u32,
         generation: key as u32,
     }
 }
@@ -500,12 +500,12 @@ impl Forwarder for Accepting {
         }
     }
 
-    fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
+    fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
         self.messages += 1;
         self.commands.push(Command::Call {
             thread: self.state.thread_of(self.shard),
             shard: self.shard,
-            ticket,
+            request_id,
             to,
             request,
         });

@@ -11,7 +11,7 @@ use super::CALL_BYTES_MAX;
 use super::record::Record;
 use super::state::{Peer, RETRY_FOR, RETRY_PAUSE, State, count};
 use bytes::Bytes;
-use drover_engine::core::{CallError, Destination, Ticket};
+use drover_engine::core::{Destination, RequestId, RpcError};
 use drover_storage::cluster::{NodeId, Slot};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ enum Callee {
 }
 
 struct Call {
-    ticket: Ticket,
+    request_id: RequestId,
     to: Destination,
     request: Bytes,
     began: Instant,
@@ -77,8 +77,8 @@ struct Queue {
 pub(super) struct Outcome {
     /// The index of the shard that made the call.
     pub(super) shard: usize,
-    pub(super) ticket: Ticket,
-    pub(super) reply: Result<Bytes, CallError>,
+    pub(super) request_id: RequestId,
+    pub(super) reply: Result<Bytes, RpcError>,
 }
 
 /// The unanswered calls that one link thread's shards have made to other nodes.
@@ -109,20 +109,20 @@ impl Calls {
         &mut self,
         state: &State,
         shard: usize,
-        ticket: Ticket,
+        request_id: RequestId,
         to: Destination,
         request: Bytes,
     ) {
         count(&state.counters.calls, 1);
 
         // Each protocol has its own limit, so that a flood in one cannot stop the calls of another.
-        let bytes = &state.call_bytes[usize::from(ticket.protocol().0)];
+        let bytes = &state.call_bytes[usize::from(request_id.protocol().0)];
         let add = |bytes| Some(bytes + request.len() + CALL_COST).filter(|sum| *sum <= BYTES_MAX);
         if request.len() > CALL_BYTES_MAX || bytes.try_update(Relaxed, Relaxed, add).is_err() {
             self.outcomes.push(Outcome {
                 shard,
-                ticket,
-                reply: Err(CallError::NotDelivered),
+                request_id,
+                reply: Err(RpcError::NotDelivered),
             });
             return;
         }
@@ -137,7 +137,7 @@ impl Calls {
 
         let now = Instant::now();
         let call = Call {
-            ticket,
+            request_id,
             to,
             request,
             began: now,
@@ -182,7 +182,7 @@ impl Calls {
         }
 
         for (key, id, call) in lost {
-            self.finish(state, key, id, &call, Err(CallError::Unknown));
+            self.finish(state, key, id, &call, Err(RpcError::Unknown));
         }
     }
 
@@ -202,20 +202,20 @@ impl Calls {
         key: QueueKey,
         id: u64,
         call: &Call,
-        result: Result<Bytes, CallError>,
+        result: Result<Bytes, RpcError>,
     ) {
         self.keys.remove(&id);
-        let bytes = &state.call_bytes[usize::from(call.ticket.protocol().0)];
+        let bytes = &state.call_bytes[usize::from(call.request_id.protocol().0)];
         bytes.fetch_sub(call.request.len() + CALL_COST, Relaxed);
 
-        let may_have_arrived = result != Err(CallError::NotDelivered);
+        let may_have_arrived = result != Err(RpcError::NotDelivered);
         if may_have_arrived && let Some(queue) = self.queues.get_mut(&key) {
             queue.arrived = queue.arrived.max(id);
         }
 
         self.outcomes.push(Outcome {
             shard: key.shard,
-            ticket: call.ticket,
+            request_id: call.request_id,
             reply: result,
         });
     }
@@ -230,7 +230,7 @@ impl Calls {
                 .filter(|call| now >= call.get().began + TIMEOUT)
             {
                 let (id, call) = oldest.remove_entry();
-                self.finish(state, key, id, &call, Err(CallError::Unknown));
+                self.finish(state, key, id, &call, Err(RpcError::Unknown));
                 continue;
             }
 
@@ -244,7 +244,7 @@ impl Calls {
             // Once a later call may have reached the other node, sending this one would reorder them.
             if id < queue.arrived || now >= next.get().began + RETRY_FOR {
                 let call = next.remove();
-                self.finish(state, key, id, &call, Err(CallError::NotDelivered));
+                self.finish(state, key, id, &call, Err(RpcError::NotDelivered));
                 continue;
             }
 
@@ -272,7 +272,7 @@ impl Calls {
             let record = Record::Call {
                 id,
                 target,
-                protocol: call.ticket.protocol(),
+                protocol: call.request_id.protocol(),
                 body: &call.request,
             };
             // A failure can be ignored: it means that the link has just ended, and `link_lost` will then end the call.
@@ -286,7 +286,7 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drover_engine::core::{Protocol, Tickets};
+    use drover_engine::core::{PendingRequests, Protocol};
 
     #[test]
     fn a_protocol_that_reaches_its_limit_does_not_stop_the_calls_of_another() {
@@ -295,8 +295,8 @@ mod tests {
         // Each to another node, so that no call ends an earlier one whose retries have run out.
         let mut nodes = (0..).map(|id| Destination::Node(NodeId(id)));
         let mut is_taken = |protocol| {
-            let ticket = Tickets::new(Protocol(protocol)).issue(());
-            calls.start(&state, 0, ticket, nodes.next().unwrap(), request.clone());
+            let request_id = PendingRequests::new(Protocol(protocol)).issue(());
+            calls.start(&state, 0, request_id, nodes.next().unwrap(), request.clone());
             calls.outcomes.pop().is_none()
         };
         assert!((0..BYTES_MAX / CALL_BYTES_MAX).all(|_| is_taken(2)));

@@ -163,12 +163,12 @@ impl Network {
                     // A shard's request to another node, which keeps its order among that shard's requests.
                     Command::Call {
                         shard,
-                        ticket,
+                        request_id,
                         to,
                         request,
                         ..
                     } => {
-                        self.with_calls(|calls| calls.start(&self.state, shard, ticket, to, request));
+                        self.with_calls(|calls| calls.start(&self.state, shard, request_id, to, request));
                         self.has_calls.notify_one();
                     }
                     Command::Answered { id, reply, .. } => self.take_answer(id, reply),
@@ -231,12 +231,17 @@ impl Network {
     fn with_calls<R>(&self, work: impl FnOnce(&mut Calls) -> R) -> R {
         let mut calls = lock(&self.calls);
         let result = work(&mut calls);
-        for Outcome { shard, ticket, reply } in calls.outcomes.drain(..) {
+        for Outcome {
+            shard,
+            request_id,
+            reply,
+        } in calls.outcomes.drain(..)
+        {
             if reply.is_err() {
                 count(&self.state.counters.calls_failed, 1);
             }
             self.notify(shard, |notices| {
-                notices.accepting.push(Notice::Replied(ticket, reply))
+                notices.accepting.push(Notice::Replied(request_id, reply))
             });
         }
         result
@@ -544,7 +549,7 @@ impl Network {
             }) = Record::decode(&bytes)
         {
             self.state.counters.bytes_in.add(bytes.len());
-            let called = Notice::Called {
+            let called = Notice::RpcReceived {
                 id,
                 slot: target.slot,
                 protocol,

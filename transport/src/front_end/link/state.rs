@@ -9,7 +9,7 @@ use crate::front_end::forwarder::Forwarding;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
-use drover_engine::core::{CallError, Destination, Protocol, Ticket};
+use drover_engine::core::{Destination, Protocol, RequestId, RpcError};
 use drover_storage::cluster::{Membership, NodeId, Owner, Slot, View};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -68,7 +68,7 @@ pub(super) enum Command {
     Call {
         thread: usize,
         shard: usize,
-        ticket: Ticket,
+        request_id: RequestId,
         to: Destination,
         request: Bytes,
     },
@@ -87,7 +87,7 @@ pub(super) enum Command {
     Request {
         to: Destination,
         request: Bytes,
-        done: oneshot::Sender<Result<Bytes, CallError>>,
+        done: oneshot::Sender<Result<Bytes, RpcError>>,
     },
     Stop,
 }
@@ -110,14 +110,14 @@ impl Command {
 pub(super) enum Notice {
     /// Records have arrived in the [`Inbox`] with this key, or its stream has ended.
     Readable(u64),
-    Called {
+    RpcReceived {
         id: u64,
         slot: Option<Slot>,
         protocol: Protocol,
         request: Bytes,
         writer: Writer,
     },
-    Replied(Ticket, Result<Bytes, CallError>),
+    Replied(RequestId, Result<Bytes, RpcError>),
 }
 
 /// See [`LinkMetrics`](super::LinkMetrics).

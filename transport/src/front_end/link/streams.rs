@@ -9,7 +9,7 @@ use super::record::{self, Record, Target};
 use super::state::{Notice, Peer, RETRY_FOR, RETRY_PAUSE, State, count, lock};
 use crate::front_end::forwarder::Forwarding;
 use bytes::{Bytes, BytesMut};
-use drover_engine::core::{CallError, Destination};
+use drover_engine::core::{Destination, RpcError};
 use drover_storage::cluster::Owner;
 use quinn::{RecvStream, SendStream};
 use std::pin::pin;
@@ -213,12 +213,12 @@ impl Stream {
 /// `RETRY_FOR` while this node has no link to that node, or that node declines.
 ///
 /// A failure after writing has begun is not retried, because the other node may have acted on the record. It gives
-/// `CallError::Unknown`, which means that the outcome is unknown.
+/// `RpcError::Unknown`, which means that the outcome is unknown.
 async fn open<'a>(
     network: &Network,
     to: Destination,
     first: impl Fn(Target) -> Record<'a>,
-) -> Result<(Stream, Bytes), CallError> {
+) -> Result<(Stream, Bytes), RpcError> {
     let state = &network.state;
     let deadline = Instant::now() + RETRY_FOR;
     while Instant::now() < deadline {
@@ -228,9 +228,9 @@ async fn open<'a>(
             let first = first(target).encode();
             let mut reader = Reader::new(receive);
             state.counters.bytes_out.add(first.len());
-            send.write_chunk(first).await.map_err(|_| CallError::Unknown)?;
+            send.write_chunk(first).await.map_err(|_| RpcError::Unknown)?;
 
-            let answer = reader.record().await.ok_or(CallError::Unknown)?;
+            let answer = reader.record().await.ok_or(RpcError::Unknown)?;
             state.counters.bytes_in.add(answer.len());
             match Record::decode(&answer) {
                 // This node's cluster map may be stale. `version` is that of the declining node's map.
@@ -240,7 +240,7 @@ async fn open<'a>(
         }
         sleep(RETRY_PAUSE).await;
     }
-    Err(CallError::NotDelivered)
+    Err(RpcError::NotDelivered)
 }
 
 /// Forwards the connection of a client that this node has accepted. Opens a stream to the node that owns the client's
@@ -282,18 +282,18 @@ pub(super) async fn request(
     network: Arc<Network>,
     to: Destination,
     body: Bytes,
-    mut done: oneshot::Sender<Result<Bytes, CallError>>,
+    mut done: oneshot::Sender<Result<Bytes, RpcError>>,
 ) {
     let state = &network.state;
     let call = async {
         if body.len() > CALL_BYTES_MAX {
-            return Err(CallError::NotDelivered);
+            return Err(RpcError::NotDelivered);
         }
         let (_, answer) = open(&network, to, |target| Record::Request { target, body: &body }).await?;
         match Record::decode(&answer) {
             Ok(Record::Reply { body, .. }) => Ok(answer.slice_ref(body)),
             // The request was delivered, so it may have had its effect.
-            _ => Err(CallError::Unknown),
+            _ => Err(RpcError::Unknown),
         }
     };
 

@@ -162,7 +162,7 @@ impl Pair {
 
         let mut connection = QuicConnection::new(quic, Arc::new(listener), 0, now);
         connection.conn = Some(ConnId {
-            slot: 0,
+            index: 0,
             generation: 0,
         });
         Self {

@@ -135,8 +135,8 @@ pub(crate) struct Round {
 mod tests {
     use super::*;
 
-    fn conn(slot: u32) -> ConnId {
-        ConnId { slot, generation: 0 }
+    fn conn(index: u32) -> ConnId {
+        ConnId { index, generation: 0 }
     }
 
     /// Connections are served in arrival order, and one that rejoins waits for the next turn.
@@ -145,13 +145,13 @@ mod tests {
         let mut queue = FairQueue::new(Duration::from_secs(3600), 0);
         assert!(queue.open().is_none());
         assert_eq!(queue.opens_in(), None);
-        for slot in 0..3 {
-            queue.join(None, conn(slot));
+        for index in 0..3 {
+            queue.join(None, conn(index));
         }
         let mut round = queue.open().expect("three wait");
-        for slot in 0..3 {
-            assert_eq!(queue.next(&mut round), Some(Job::Input(conn(slot))));
-            queue.join(None, conn(slot));
+        for index in 0..3 {
+            assert_eq!(queue.next(&mut round), Some(Job::Input(conn(index))));
+            queue.join(None, conn(index));
         }
         assert_eq!(queue.next(&mut round), None);
         assert!(queue.open().is_some(), "the three came back");

@@ -3,7 +3,7 @@
 use crate::cluster::nodes::{Node, TIMEOUT, form, map, pair};
 use crate::cluster::script::slot;
 use bytes::Bytes;
-use drover_engine::core::{CallError, Destination};
+use drover_engine::core::{Destination, RpcError};
 use drover_storage::cluster::NodeId;
 use drover_transport::link::CALL_BYTES_MAX;
 
@@ -141,19 +141,19 @@ fn the_program_calls_a_node_or_a_slots_owner() {
     let large = vec![2; 2 << 20];
     let reply = runtime.block_on(first.link.call(slot(5), large[1..].to_vec().into()));
     assert_eq!(reply.unwrap(), large);
-    assert_eq!(call(slot(5), b""), Err(CallError::Unknown));
+    assert_eq!(call(slot(5), b""), Err(RpcError::Unknown));
     assert_eq!(
         call(slot(5), &vec![0; CALL_BYTES_MAX + 1]),
-        Err(CallError::NotDelivered)
+        Err(RpcError::NotDelivered)
     );
     assert_eq!(
         call(Destination::Node(NodeId(9)), b"x"),
-        Err(CallError::NotDelivered)
+        Err(RpcError::NotDelivered)
     );
     let link = first.link.clone();
     drop(first);
     assert_eq!(
         link.blocking_call(slot(5), Bytes::new()),
-        Err(CallError::NotDelivered)
+        Err(RpcError::NotDelivered)
     );
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::script::{LIMITS, Order, PROTOCOL, Script};
 use bytes::Bytes;
-use drover_engine::core::Mail;
+use drover_engine::core::EngineMessage;
 use drover_engine::{Config, Directory};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, Member, Membership, NodeId, SLOTS, SlotSet, Tenure, View};
@@ -135,7 +135,7 @@ impl Node {
     }
 
     pub(crate) fn order(&self, shard: usize, order: Order) {
-        self.relay.post(shard, Mail::new(PROTOCOL, order));
+        self.relay.post(shard, EngineMessage::new(PROTOCOL, order));
     }
 
     /// Skips the log up to a line that begins with `start`, and returns its rest.

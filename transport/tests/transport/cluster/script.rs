@@ -4,8 +4,8 @@ use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Connections, Destination, Flow, Inbound, Mail,
-    Migration, Now, Opening, Placement, Protocol, Ticket, Tickets,
+    Answer, Caller, CloseHow, CloseReason, ConnId, Connections, Destination, EngineMessage, Flow, Inbound,
+    Migration, Now, Opening, PendingRequests, Placement, Protocol, RequestId, RpcError,
 };
 use drover_engine::{Cause, Effects, Rules};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
@@ -41,7 +41,7 @@ fn framed(payload: impl Into<Bytes>) -> Outbound {
     }
 }
 
-/// Mail from the test.
+/// Engine message from the test.
 pub(crate) enum Order {
     ResumeAll,
     /// What [`Rules::is_settled`] answers from now on.
@@ -64,7 +64,7 @@ pub(crate) struct Script {
     log: Sender<String>,
     placement: Placement,
     sessions: Connections<Session>,
-    calls: Tickets<(ConnId, usize)>,
+    calls: PendingRequests<(ConnId, usize)>,
     is_settled: bool,
 }
 
@@ -76,7 +76,7 @@ impl Script {
             log,
             placement: Placement::default(),
             sessions: Connections::default(),
-            calls: Tickets::new(PROTOCOL),
+            calls: PendingRequests::new(PROTOCOL),
             is_settled: true,
         }
     }
@@ -194,11 +194,11 @@ impl Rules for Script {
             }
             "calls" => {
                 for number in 0..n[1] {
-                    let ticket = self.calls.issue((conn, number));
-                    fx.call(ticket, slot(n[0]), number.to_string().into());
+                    let request_id = self.calls.issue((conn, number));
+                    fx.rpc(request_id, slot(n[0]), number.to_string().into());
                 }
             }
-            "unanswered" => fx.call(self.calls.issue((conn, 0)), slot(n[0]), Bytes::new()),
+            "unanswered" => fx.rpc(self.calls.issue((conn, 0)), slot(n[0]), Bytes::new()),
             "limit" => fx.message_limit(conn, n[0]),
             "ping" => fx.ping(conn),
             "pause" => {
@@ -270,10 +270,10 @@ impl Rules for Script {
         self.log("written");
     }
 
-    fn stored(&mut self, _: Now, _: Ticket, _: Answer, _: &mut dyn Effects) {}
+    fn stored(&mut self, _: Now, _: RequestId, _: Answer, _: &mut dyn Effects) {}
 
-    fn posted(&mut self, _: Now, mail: Mail, fx: &mut dyn Effects) {
-        match mail.open() {
+    fn posted(&mut self, _: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
+        match engine_message.open() {
             Order::ResumeAll => self.sessions.ids().into_iter().for_each(|conn| fx.resume(conn)),
             Order::Settle(is_settled) => self.is_settled = is_settled,
             Order::Hang(until) => _ = until.recv(),
@@ -306,15 +306,21 @@ impl Rules for Script {
         );
     }
 
-    fn called(&mut self, _: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
+    fn on_rpc(&mut self, _: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         self.log(format!("called {}", String::from_utf8_lossy(&request)));
         if !request.is_empty() {
             fx.reply(caller, self.name.clone().into());
         }
     }
 
-    fn replied(&mut self, _: Now, ticket: Ticket, reply: Result<Bytes, CallError>, fx: &mut dyn Effects) {
-        let (conn, number) = self.calls.redeem(ticket).expect("one outcome");
+    fn on_rpc_reply(
+        &mut self,
+        _: Now,
+        request_id: RequestId,
+        reply: Result<Bytes, RpcError>,
+        fx: &mut dyn Effects,
+    ) {
+        let (conn, number) = self.calls.redeem(request_id).expect("one outcome");
         let reply = reply.map_or_else(
             |error| format!("{error:?}"),
             |name| String::from_utf8_lossy(&name).into(),

@@ -2,7 +2,7 @@
 
 use super::page_items;
 use crate::core::index::Index;
-use crate::core::{Effects, Request, Ticket};
+use crate::core::{Effects, Request, RequestId};
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
 use crate::weald::log::{Log, Pending};
@@ -93,10 +93,10 @@ impl Log {
             self.index_memory.reserve_for_filter(bytes - index.filter_bytes());
         }
         let job = Job::Add(index.begin_filing(stream, filter_bytes));
-        let ticket = self.write_files(group_idx, files, job, fx);
+        let request_id = self.write_files(group_idx, files, job, fx);
         self.groups[group_idx]
             .reads
-            .push(IndexRead::new(kind, Need::Filing, ticket));
+            .push(IndexRead::new(kind, Need::Filing, request_id));
     }
 
     /// Submits a job that changes a group's files. It can take long, so it takes no place in the queue of reads.
@@ -106,10 +106,10 @@ impl Log {
         files: &IdFiles,
         job: Job,
         fx: &mut dyn Effects,
-    ) -> Ticket {
-        let ticket = self.tickets.issue(Pending::Files { group });
-        fx.request(ticket, Request::Ids(files.task(job)));
-        ticket
+    ) -> RequestId {
+        let request_id = self.pending_requests.issue(Pending::Files { group });
+        fx.request(request_id, Request::Ids(files.task(job)));
+        request_id
     }
 
     /// Takes the result of the job that [`Self::file_if_due`] has started.

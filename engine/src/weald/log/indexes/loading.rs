@@ -10,7 +10,7 @@ use super::filing::Occasion;
 use super::page_items;
 use super::turns::{LoadClass, Turn};
 use crate::core::index::Index;
-use crate::core::{Answer, Effects, Request, Ticket};
+use crate::core::{Answer, Effects, Request, RequestId};
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
 use crate::weald::log::{Log, Pending};
@@ -23,8 +23,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Where a read of an index stands after an answer.
 pub(super) enum Progress {
-    /// It waits for the answer with this ticket.
-    Asked(Ticket),
+    /// It waits for the answer with this request id.
+    Asked(RequestId),
     Done,
     Failed,
 }
@@ -53,7 +53,7 @@ impl Log {
         turn: &mut Option<Turn>,
         env: &Env,
         fx: &mut dyn Effects,
-    ) -> (Ticket, LoadStep) {
+    ) -> (RequestId, LoadStep) {
         if turn.is_none() {
             *turn = self.begin_turn(self.groups[group].realm, env);
         }
@@ -62,8 +62,8 @@ impl Log {
         } else {
             LoadStep::Glance { from }
         };
-        let ticket = self.read_entries(group, kind, from, entries_max(step, env), fx);
-        (ticket, step)
+        let request_id = self.read_entries(group, kind, from, entries_max(step, env), fx);
+        (request_id, step)
     }
 }
 
@@ -145,10 +145,10 @@ impl Loading<'_> {
     /// Discards the stream's files, and what has been loaded.
     fn start_over(self) -> Progress {
         self.read.partial = None;
-        let ticket = self
+        let request_id = self
             .log
             .discard_files(self.group, self.read.kind, self.env, self.fx);
-        ticket.map_or(Progress::Failed, Progress::Asked)
+        request_id.map_or(Progress::Failed, Progress::Asked)
     }
 
     /// Takes the entries that the load has asked for in its present step.
@@ -163,10 +163,10 @@ impl Loading<'_> {
             (LoadStep::Glance { from }, Some(last)) if is_full => {
                 self.read.step = LoadStep::Measure { from };
                 let beyond = last.seq + page_items(self.env) as u64;
-                let ticket = self
+                let request_id = self
                     .log
                     .read_entries(self.group, self.read.kind, beyond, 1, self.fx);
-                Progress::Asked(ticket)
+                Progress::Asked(request_id)
             }
             (LoadStep::Measure { from }, None) => self.queue(LoadClass::Short, from),
             (LoadStep::Measure { from }, Some(_)) => self.queue(LoadClass::Long, from),
@@ -200,10 +200,13 @@ impl Loading<'_> {
             from,
             max: page_items(self.env),
         };
-        let ticket = self.log.tickets.issue(Pending::Index { group: self.group });
+        let request_id = self
+            .log
+            .pending_requests
+            .issue(Pending::Index { group: self.group });
         self.log
-            .await_turn(realm, class, ticket, request, self.env, self.fx);
-        Progress::Asked(ticket)
+            .await_turn(realm, class, request_id, request, self.env, self.fx);
+        Progress::Asked(request_id)
     }
 
     fn add_page(mut self, entries: &[IndexEntry]) -> Progress {
@@ -310,11 +313,11 @@ impl Loading<'_> {
     }
 
     fn ask_page(&mut self, from: u64) -> Progress {
-        let (ticket, step) =
+        let (request_id, step) =
             self.log
                 .request_page(self.group, self.read.kind, from, self.turn, self.env, self.fx);
         self.read.step = step;
-        Progress::Asked(ticket)
+        Progress::Asked(request_id)
     }
 
     /// Pages are kept only for a request that will scan them, and only while there is memory to spare.

@@ -5,7 +5,7 @@
 //! turns of their own, and so pass long ones.
 
 use super::page_items;
-use crate::core::{Effects, Request, Ticket};
+use crate::core::{Effects, Request, RequestId};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
 use crate::weald::log::Log;
@@ -55,23 +55,23 @@ impl Turn {
 #[derive(Default)]
 pub(crate) struct Turns {
     /// For each class, the turns that each workspace holds, and the next request of each load that waits.
-    queues: [Shares<RealmIdx, (Ticket, Request)>; 2],
-    /// The turn of each load, under the ticket of its request in flight. Every request is answered, so a turn ends even
+    queues: [Shares<RealmIdx, (RequestId, Request)>; 2],
+    /// The turn of each load, under the request id of its request in flight. Every request is answered, so a turn ends even
     /// if its load has been forgotten.
-    held: HashMap<Ticket, Turn>,
+    held: HashMap<RequestId, Turn>,
 }
 
 impl Turns {
-    /// Keeps a load's turn, if it has one, until its request with this ticket is answered.
-    pub(super) fn carry(&mut self, turn: Option<Turn>, ticket: Ticket) {
+    /// Keeps a load's turn, if it has one, until its request with this request id is answered.
+    pub(super) fn carry(&mut self, turn: Option<Turn>, request_id: RequestId) {
         if let Some(turn) = turn {
-            self.held.insert(ticket, turn);
+            self.held.insert(request_id, turn);
         }
     }
 
     /// Returns the turn in which a request was made. The caller must carry it on, or end it.
-    pub(super) fn answered(&mut self, ticket: Ticket) -> Option<Turn> {
-        self.held.remove(&ticket)
+    pub(super) fn answered(&mut self, request_id: RequestId) -> Option<Turn> {
+        self.held.remove(&request_id)
     }
 
     /// Whether a turn has lasted long enough, and another load waits for it.
@@ -94,12 +94,12 @@ impl Log {
         &mut self,
         realm: RealmIdx,
         class: LoadClass,
-        ticket: Ticket,
+        request_id: RequestId,
         request: Request,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        self.turns.queues[class as usize].push(realm, (ticket, request));
+        self.turns.queues[class as usize].push(realm, (request_id, request));
         self.give_turns(class, env, fx);
     }
 
@@ -114,10 +114,10 @@ impl Log {
     fn give_turns(&mut self, class: LoadClass, env: &Env, fx: &mut dyn Effects) {
         let bounds = self.turn_bounds(env);
         let shares = &mut self.turns.queues[class as usize];
-        while let Some((realm, (ticket, request))) = shares.pop_within(bounds) {
+        while let Some((realm, (request_id, request))) = shares.pop_within(bounds) {
             shares.take(&realm, 1);
-            self.turns.held.insert(ticket, Turn::new(realm, class));
-            self.store_queue.submit(realm, ticket, request, fx);
+            self.turns.held.insert(request_id, Turn::new(realm, class));
+            self.store_queue.submit(realm, request_id, request, fx);
         }
     }
 

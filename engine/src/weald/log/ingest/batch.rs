@@ -3,7 +3,7 @@
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::wake::Category;
-use crate::core::{Batched, Track, Tracks};
+use crate::core::{Batched, CommitPipelines, PipelineId};
 use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::limits::{ALL_BATCHES_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
 use crate::weald::log::drops::Part;
@@ -112,15 +112,15 @@ pub(super) fn charge(usage: &mut Vec<(RealmIdx, u64)>, realm: RealmIdx, bytes: u
     }
 }
 
-/// A shard's write batches. Each track has an open one, which collects new records, and one that the store is committing.
-pub(crate) type Ingest = Tracks<RealmIdx, Batch>;
+/// A shard's write batches. Each pipeline has an open one, which collects new records, and one that the store is committing.
+pub(crate) type Ingest = CommitPipelines<RealmIdx, Batch>;
 
 impl Ingest {
     /// Whether the realm's further records are refused, because too many bytes wait for their commit.
     #[inline]
-    pub(super) fn is_full_for(&self, track: Track<RealmIdx>, realm: RealmIdx) -> bool {
-        self.has_used_its_share(track, ALL_BATCHES_BYTES_MAX)
-            || self.get(track).is_some_and(|it| it.open.is_full_for(realm))
+    pub(super) fn is_full_for(&self, pipeline: PipelineId<RealmIdx>, realm: RealmIdx) -> bool {
+        self.has_used_its_share(pipeline, ALL_BATCHES_BYTES_MAX)
+            || self.get(pipeline).is_some_and(|it| it.open.is_full_for(realm))
     }
 
     /// The open batch, after counting a new record in it. The record takes `bytes` of memory, and adds `log_bytes` to its
@@ -128,31 +128,36 @@ impl Ingest {
     #[inline]
     pub(super) fn count_record(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         realm: RealmIdx,
         bytes: usize,
         log_bytes: u64,
     ) -> &mut Batch {
-        let batch = self.charge(track, bytes);
+        let batch = self.charge(pipeline, bytes);
         batch.bytes += bytes;
         charge(&mut batch.usage, realm, log_bytes);
         batch
     }
 
     /// The realm's connections that wait for the open batch.
-    pub(crate) fn writers(&self, track: Track<RealmIdx>, realm: RealmIdx) -> Vec<ConnId> {
-        let waiting = self.get(track).into_iter().flat_map(|it| &it.open.waiting);
+    pub(crate) fn writers(&self, pipeline: PipelineId<RealmIdx>, realm: RealmIdx) -> Vec<ConnId> {
+        let waiting = self.get(pipeline).into_iter().flat_map(|it| &it.open.waiting);
         let of_realm = waiting.filter(|(_, waiter_realm)| *waiter_realm == Some(realm));
         of_realm.map(|(conn, _)| *conn).collect()
     }
 
-    /// Removes the records of a realm that has left memory from both batches of its track. The store may still commit the
+    /// Removes the records of a realm that has left memory from both batches of its pipeline. The store may still commit the
     /// records that are in flight. They are then acknowledged and counted as usage, but are not pushed to subscribers:
     /// other devices only get a wake. Returns whether the batch in flight involves the realm.
-    pub(crate) fn forget(&mut self, track: Track<RealmIdx>, realm: RealmIdx, groups: &GroupTable) -> bool {
-        self.open(track).split_off(groups, &[realm]);
+    pub(crate) fn forget(
+        &mut self,
+        pipeline: PipelineId<RealmIdx>,
+        realm: RealmIdx,
+        groups: &GroupTable,
+    ) -> bool {
+        self.open(pipeline).split_off(groups, &[realm]);
 
-        let Some(batch) = self.in_flight_mut(track) else {
+        let Some(batch) = self.in_flight_mut(pipeline) else {
             return false;
         };
         let share = batch.split_off(groups, &[realm]);
@@ -170,10 +175,13 @@ impl Ingest {
     /// Ends the open batch without a commit if it has waiting connections but no records, and returns those
     /// connections. They have sent only duplicates of records in the batch that has just become durable, so they can be
     /// acknowledged now.
-    pub(crate) fn skip_duplicates(&mut self, track: Track<RealmIdx>) -> Vec<(ConnId, Option<RealmIdx>)> {
-        let open = self.open(track);
+    pub(crate) fn skip_duplicates(
+        &mut self,
+        pipeline: PipelineId<RealmIdx>,
+    ) -> Vec<(ConnId, Option<RealmIdx>)> {
+        let open = self.open(pipeline);
         if open.is_empty() && !open.waiting.is_empty() {
-            self.skip(track).waiting
+            self.skip(pipeline).waiting
         } else {
             Vec::new()
         }

@@ -8,7 +8,7 @@
 
 use super::batch::{Batch, charge};
 use crate::core::wake::Category;
-use crate::core::{Effects, Request, Track};
+use crate::core::{Effects, PipelineId, Request};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
 use crate::weald::log::indexes::filing::Occasion;
@@ -35,7 +35,7 @@ pub(crate) struct BatchEnd {
 }
 
 impl Log {
-    /// Submits a batch on each track that has records or deletions to write, and no batch in flight.
+    /// Submits a batch on each pipeline that has records or deletions to write, and no batch in flight.
     pub(crate) fn submit_batches<W>(
         &mut self,
         realms: &mut RealmTable<W>,
@@ -43,27 +43,27 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        let mut tracks = self.ingest.due(|_| true);
+        let mut pipelines = self.ingest.due(|_| true);
         let deleting = self.drops.queued().map(|group| self.groups[group].realm);
-        tracks.extend(deleting.map(|realm| Track::of(realm, &env.placement)));
+        pipelines.extend(deleting.map(|realm| PipelineId::of(realm, &env.placement)));
 
-        for track in tracks {
-            if self.ingest.in_flight(track).is_none() {
-                self.submit_batch(track, realms, loads, env, fx);
+        for pipeline in pipelines {
+            if self.ingest.in_flight(pipeline).is_none() {
+                self.submit_batch(pipeline, realms, loads, env, fx);
             }
         }
     }
 
-    /// Submits the open batch of a track that has none in flight.
+    /// Submits the open batch of a pipeline that has none in flight.
     fn submit_batch<W>(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         realms: &mut RealmTable<W>,
         loads: &Loads,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        let mut batch = std::mem::take(self.ingest.open(track));
+        let mut batch = std::mem::take(self.ingest.open(pipeline));
         // A run holds its group's envelopes of this batch. Sealing takes it out, and leaves an empty one.
         let seal = |&group_idx| self.groups[group_idx].run.seal(group_idx);
         batch.runs = batch.groups.iter().map(seal).collect();
@@ -100,7 +100,7 @@ impl Log {
             });
         }
 
-        let deletions = self.add_deletions(track, &mut request, realms, loads, env);
+        let deletions = self.add_deletions(pipeline, &mut request, realms, loads, env);
         for deletion in &deletions {
             // Adding 0 bytes puts a realm that only deletes into `usage`, so that its new log size is stored too.
             charge(&mut batch.usage, deletion.realm, 0);
@@ -117,20 +117,20 @@ impl Log {
 
         batch.realms = request.realms;
         // `submit` only marks the open batch as in flight, so the batch is put back first.
-        *self.ingest.open(track) = batch;
-        self.ingest.submit(track);
-        self.tickets
-            .request(Pending::Batch(track), Request::Append(request.parts), fx);
+        *self.ingest.open(pipeline) = batch;
+        self.ingest.submit(pipeline);
+        self.pending_requests
+            .request(Pending::Batch(pipeline), Request::Append(request.parts), fx);
     }
 
-    /// Ends the track's batch in flight, if there is one. The store has answered it with one outcome for each realm.
+    /// Ends the pipeline's batch in flight, if there is one. The store has answered it with one outcome for each realm.
     pub(crate) fn end_batch(
         &mut self,
-        track: Track<RealmIdx>,
+        pipeline: PipelineId<RealmIdx>,
         outcomes: &[Result<(), StoreError>],
         env: &Env,
     ) -> Option<BatchEnd> {
-        let mut batch = self.ingest.finish(track)?;
+        let mut batch = self.ingest.finish(pipeline)?;
         let Some(error) = outcomes.iter().find_map(|outcome| outcome.err()) else {
             return Some(BatchEnd {
                 committed: Some(batch),
@@ -167,10 +167,10 @@ impl Log {
         // The failed realms' writes in the open batch fail too. That batch may be about to acknowledge a SEND as the
         // duplicate of an envelope that has just failed to be stored.
         let (lost, committed) = if failed.len() == batch.realms.len() {
-            // No part has succeeded. The track's whole open batch is ended without a commit, whichever realms it holds.
-            ([batch, self.ingest.skip(track)], None)
+            // No part has succeeded. The pipeline's whole open batch is ended without a commit, whichever realms it holds.
+            ([batch, self.ingest.skip(pipeline)], None)
         } else {
-            let lost = [&mut batch, self.ingest.open(track)].map(|b| b.split_off(&self.groups, &failed));
+            let lost = [&mut batch, self.ingest.open(pipeline)].map(|b| b.split_off(&self.groups, &failed));
             (lost, Some(batch))
         };
         Some(BatchEnd {

@@ -7,7 +7,7 @@ use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::ledger::{LIFETIME_MS, OBJECT, Object, Upload, UploadState};
 use crate::weald::realm::names::DELETING;
 use crate::weald::realm::retention::{Retention, chains_partition, manifest_key};
-use crate::weald::realm::terms::{State, Terms};
+use crate::weald::realm::tenant_policy::{State, TenantPolicy};
 use crate::weald::realm::{GENERATION, records};
 use bytes::Bytes;
 use drover_storage::blob::ObjectName;
@@ -32,7 +32,7 @@ const WORKSPACES_AT_ONCE: usize = 64;
 /// that list the object store. 0 clears the marker. Blocks.
 ///
 /// Use this only on a store that no relay has open. For a running relay, use
-/// [`Mail::restore_marker`](crate::core::Mail::restore_marker).
+/// [`EngineMessage::restore_marker`](crate::core::EngineMessage::restore_marker).
 ///
 /// # Errors
 /// Those of the store.
@@ -146,8 +146,8 @@ impl References<'_> {
 
         // A removal deletes the objects, then their records, and the state last. Reading in the opposite order cannot
         // miss one that has begun.
-        if let Some(terms) = self.get(main.clone(), records::TERMS.to_vec())?
-            && records::get::<Terms>(&terms)?.state == State::Deleting
+        if let Some(tenant_policy) = self.get(main.clone(), records::TENANT_POLICY.to_vec())?
+            && records::get::<TenantPolicy>(&tenant_policy)?.state == State::Deleting
         {
             return Ok(false);
         }

@@ -5,7 +5,7 @@
 //! a manifest is claiming. A step ends with a method that consumes its [`Running`], or with a refusal.
 
 use super::answer_blob;
-use crate::core::{Answer, Cause, ConnId, Request, Ticket, Tickets};
+use crate::core::{Answer, Cause, ConnId, PendingRequests, Request, RequestId};
 use crate::weald::context::env::Env;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::{Context, Operation, Part};
@@ -39,7 +39,7 @@ pub(crate) const BUSY: Refusal = Refusal::plain(Code::Backpressure, Cause::Objec
 /// kept here and not in its realm's queue of operations. These tasks and their locks survive a reload of the realm.
 pub(crate) struct Objects {
     /// The tasks that wait for the object store or for a later turn, each with its next step.
-    jobs: Tickets<(Task, AfterJob)>,
+    jobs: PendingRequests<(Task, AfterJob)>,
     /// The sets of objects that tasks have locked. Each task owns its set, so a dead reference is a released lock.
     locks: Vec<Weak<BTreeSet<Key>>>,
     /// Blocked tasks, each with the lock that it waits for.
@@ -52,12 +52,12 @@ pub(crate) enum Notice {
     Reserved(RealmIdx, u64),
     /// The workspace has asked to download this many bytes.
     Downloaded(RealmIdx, u64),
-    /// The connection's BLOB request waits for the object store's job with this ticket. The session may go on reading
+    /// The connection's BLOB request waits for the object store's job with this request id. The session may go on reading
     /// the connection's further frames meanwhile.
-    ReadAhead(ConnId, Ticket),
-    /// The task with this ticket has yielded without submitting a job. The router resumes it in a later turn, as if a
+    ReadAhead(ConnId, RequestId),
+    /// The task with this request id has yielded without submitting a job. The router resumes it in a later turn, as if a
     /// job were done.
-    JobDone(Ticket),
+    JobDone(RequestId),
     /// Counts of what the collector has just examined or deleted among a realm's stored objects.
     Collected(Collected),
     /// The collector has finished with this realm's stored objects, and can go on to the next step of its sweep.
@@ -72,7 +72,7 @@ impl Part for Objects {
 impl Default for Objects {
     fn default() -> Self {
         Self {
-            jobs: Tickets::new(PROTOCOL),
+            jobs: PendingRequests::new(PROTOCOL),
             locks: Vec::new(),
             blocked: Vec::new(),
         }
@@ -86,12 +86,12 @@ impl Objects {
 
     /// Drops the task that waits for this job of the object store. The job itself goes on, and its output is ignored.
     /// Returns `false` if the job has already ended.
-    pub(crate) fn cancel(&mut self, job: Ticket) -> bool {
+    pub(crate) fn cancel(&mut self, job: RequestId) -> bool {
         self.jobs.redeem(job).is_some()
     }
 
     /// Queues the task that has waited for this job.
-    pub(crate) fn job_done(&mut self, job: Ticket, output: Output, cx: &mut Context<'_, Self>) {
+    pub(crate) fn job_done(&mut self, job: RequestId, output: Output, cx: &mut Context<'_, Self>) {
         if let Some((task, then)) = self.jobs.redeem(job) {
             cx.enqueue(task.realm_idx, task.at(Box::new(|cx| then(cx, output))));
         }
@@ -281,15 +281,15 @@ impl Running<'_> {
     /// reading frames from the connection `read_ahead`, if any, during the wait.
     fn submit(mut self, job: Job, unmoved: UnmovedUploads, read_ahead: Option<ConnId>, then: AfterJob) {
         let blobs = self.task.blobs.clone();
-        let ticket = self.objects.jobs.issue((self.task, then));
+        let request_id = self.objects.jobs.issue((self.task, then));
         if let Some(conn) = read_ahead {
-            self.cx.tell(Notice::ReadAhead(conn, ticket));
+            self.cx.tell(Notice::ReadAhead(conn, request_id));
         }
 
         let completion = Completion {
             shard: self.cx.shard,
             realm: Some(self.realm.id.clone()),
-            ticket,
+            request_id,
             unmoved,
         };
         self.cx.effect(move |_| (blobs.submit)(job, completion));
@@ -347,8 +347,8 @@ impl Running<'_> {
         then: impl FnOnce(Running<'_>) -> StepResult + Send + 'static,
     ) -> StepResult {
         self.task.lock = None;
-        let ticket = self.objects.jobs.issue((self.task, Box::new(|cx, _| then(cx))));
-        self.cx.tell(Notice::JobDone(ticket));
+        let request_id = self.objects.jobs.issue((self.task, Box::new(|cx, _| then(cx))));
+        self.cx.tell(Notice::JobDone(request_id));
         Ok(())
     }
 

@@ -8,8 +8,8 @@
 use super::incarnations::{Incarnation, Incarnations, short_hash};
 use super::transfer::partition_named;
 use crate::weald::log::drops::{anchors_partition, barrier_in};
-use crate::weald::realm::records::{self, FIRST_SEQ, SALT, TERMS, UNFINISHED};
-use crate::weald::realm::terms::{State, Terms};
+use crate::weald::realm::records::{self, FIRST_SEQ, SALT, TENANT_POLICY, UNFINISHED};
+use crate::weald::realm::tenant_policy::{State, TenantPolicy};
 use drover_storage::archive::{Interpreter, Item, Promise};
 use drover_storage::control::{DirectoryEntry, DirectoryKind, Write};
 use drover_storage::stream::{Kind, Stream};
@@ -47,8 +47,8 @@ impl ExportedWorkspaces {
             SALT if is_main => workspace.incarnation.created = short_hash(value),
             FIRST_SEQ if is_main => workspace.incarnation.imported = Some(short_hash(value)),
             UNFINISHED if is_main => workspace.is_unfinished = true,
-            TERMS if is_main => match records::get::<Terms>(value) {
-                Ok(terms) => workspace.incarnation.deleting = terms.state == State::Deleting,
+            TENANT_POLICY if is_main => match records::get::<TenantPolicy>(value) {
+                Ok(tenant_policy) => workspace.incarnation.deleting = tenant_policy.state == State::Deleting,
                 Err(_) => workspace.is_damaged = true,
             },
             _ => match barrier_in(key, value) {

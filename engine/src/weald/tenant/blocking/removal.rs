@@ -19,7 +19,7 @@ use crate::weald::realm::ledger::Ledger;
 use crate::weald::realm::names::placeholder;
 use crate::weald::realm::records::WakeRow;
 use crate::weald::realm::retention::chains_partition;
-use crate::weald::realm::terms::{State, Terms};
+use crate::weald::realm::tenant_policy::{State, TenantPolicy};
 use crate::weald::realm::{GENERATION, records};
 use crate::weald::tenant::deletion::mark;
 use crate::weald::tenant::meter::totals_partition;
@@ -61,12 +61,12 @@ pub fn remove(store: &dyn Store, realm: &RealmId) -> Result<(), StoreError> {
         deletes_ranges: false,
     };
 
-    let terms = Terms {
+    let tenant_policy = TenantPolicy {
         state: State::Deleting,
-        ..Terms::default()
+        ..TenantPolicy::default()
     };
     let mut marked = mark(realm);
-    marked.writes.push(terms.record());
+    marked.writes.push(tenant_policy.record());
     removal.commit(removal.main(), marked)?;
 
     removal.clear()?;
@@ -108,7 +108,7 @@ pub struct Removal<'a> {
 }
 
 impl Removal<'_> {
-    /// Deletes all of the workspace except its salt, its terms (state and limits) and its own directory entry. Those
+    /// Deletes all of the workspace except its salt, its policy (state and limits) and its own directory entry. Those
     /// let it still be found and loaded as being deleted, until [`last_batch`] removes them. The work depends only on
     /// the workspace's own size.
     ///
@@ -148,7 +148,7 @@ impl Removal<'_> {
                 self.clear_partition(&partition)?;
             }
         }
-        self.clear_partition(&self.main()) // this spares the salt and the terms
+        self.clear_partition(&self.main()) // this spares the salt and the policy
     }
 
     /// Releases the invite tokens, wrap tags and push handles that the directory still lists for the workspace.
@@ -250,7 +250,7 @@ impl Removal<'_> {
                 }
 
                 let keys = stored.iter().map(|(key, _)| key.clone());
-                let keys = keys.filter(|key| key != records::SALT && key != records::TERMS);
+                let keys = keys.filter(|key| key != records::SALT && key != records::TENANT_POLICY);
                 self.commit(partition.clone(), writes(keys.map(records::remove)))?;
             }
             Ok(())

@@ -7,7 +7,7 @@ use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::records;
 use crate::weald::realm::records::{UNFINISHED, WakeRow};
-use crate::weald::realm::terms::{State, Terms};
+use crate::weald::realm::tenant_policy::{State, TenantPolicy};
 use crate::weald::tenant::census::PARTS;
 use crate::weald::tenant::deletion;
 use drover_storage::archive::{Item, Selection};
@@ -167,14 +167,17 @@ pub fn streams_of(group: [u8; 32]) -> [Stream; 2] {
 
 /// The commit, in the main partition, that gives up an unfinished import and marks the workspace as being deleted.
 pub fn abandonment(realm: &RealmId) -> ControlBatch {
-    let terms = Terms {
+    let tenant_policy = TenantPolicy {
         state: State::Deleting,
-        ..Terms::default()
+        ..TenantPolicy::default()
     };
     let mut batch = deletion::mark(realm);
     // The shard must load the workspace to finish its deletion, which needs a salt, and the import may not have written
     // one yet. Any value will do, since a workspace that is being deleted admits nobody.
-    batch.writes = vec![terms.record(), records::put_raw(SALT.to_vec(), vec![0; 32])];
+    batch.writes = vec![
+        tenant_policy.record(),
+        records::put_raw(SALT.to_vec(), vec![0; 32]),
+    ];
     batch
         .writes
         .extend([UNFINISHED, records::HANDOFF].map(|key| records::remove(key.to_vec())));

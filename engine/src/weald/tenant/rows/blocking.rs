@@ -7,7 +7,7 @@ use crate::weald::realm::figures::Cached;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages};
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
-use crate::weald::realm::terms::{State, Terms};
+use crate::weald::realm::tenant_policy::{State, TenantPolicy};
 use crate::weald::tenant::meter::{TOTALS, totals_partition};
 use drover_storage::control::Names;
 use drover_storage::{Done, Partition, RealmId, Store, StoreError, wait};
@@ -101,7 +101,7 @@ fn begin_read(
         }
 
         let mut pages = Pages::default();
-        let mut terms = Terms::default();
+        let mut tenant_policy = TenantPolicy::default();
         let mut newest_set = None;
         loop {
             let has_more = pages.add(page)?;
@@ -109,7 +109,7 @@ fn begin_read(
             for (key, value) in pages.others.drain(..) {
                 match &key[..] {
                     records::UNFINISHED => return Ok(None), // an import has not finished writing the workspace
-                    records::TERMS => terms = records::get(&value)?,
+                    records::TENANT_POLICY => tenant_policy = records::get(&value)?,
                     key if key.starts_with(records::SET) => newest_set = Some(value),
                     _ => {}
                 }
@@ -123,13 +123,13 @@ fn begin_read(
         // Do not decode the access set of a workspace that is being deleted, since its remaining records may be
         // inconsistent.
         let set = match newest_set {
-            Some(set) if terms.state != State::Deleting => {
+            Some(set) if tenant_policy.state != State::Deleting => {
                 Some(AccessSet::decode(&set).map_err(|_| StoreError::Damaged)?)
             }
             _ => None,
         };
         let contents = Contents {
-            state: terms.state,
+            state: tenant_policy.state,
             entries: set.as_ref().map(|set| set.entries.len() as u32),
             devices: set.as_ref().map_or(0, device_count) as u32,
             groups: match groups {
@@ -139,7 +139,7 @@ fn begin_read(
             log_bytes: log_bytes.wait()?,
             media_bytes: pages.ledger.bytes(),
             control_bytes: None,
-            limits: terms.limits(pages.ledger.limit_override),
+            limits: tenant_policy.limits(pages.ledger.limit_override),
         };
         let saved = Totals::stored(totals.wait()?)?;
         Ok(Some((contents, Sums::of(&saved))))

@@ -38,8 +38,9 @@ impl Space {
                     Box::new(minted.clone()),
                     Box::new(move |outcome| _ = is_minted.fetch_or(outcome.is_ok(), Relaxed)),
                 );
-                let (shard, mail) = request.mail(codes::realm(self.number), io.plan.shards);
-                io.post((process, shard), Input::Event(Event::Posted(mail)));
+                let (shard, engine_message) =
+                    request.engine_message(codes::realm(self.number), io.plan.shards);
+                io.post((process, shard), Input::Event(Event::Posted(engine_message)));
             }
         } else if !io.is_connected() && io.connect(PROTOCOL, opening(admin_client)) {
             let reserve = join::Request::Reserve {

@@ -8,7 +8,7 @@ use std::any::Any;
 pub struct Protocol(pub u8);
 
 /// A message to one protocol on a shard, from another shard or another thread.
-pub struct Mail {
+pub struct EngineMessage {
     protocol: Protocol,
     body: Box<dyn Any + Send>,
 }
@@ -17,14 +17,14 @@ pub struct Mail {
 /// with `false` if the caller has to ask again.
 pub type LockReply = Box<dyn FnOnce(bool) + Send>;
 
-/// Mail that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
+/// Engine message that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
 /// another thread can write to the realm in the store. Without one, it ends that lock.
 pub(crate) struct LockRequest {
     pub(crate) realm: RealmId,
     pub(crate) reply: Option<LockReply>,
 }
 
-impl Mail {
+impl EngineMessage {
     /// Asks for [`super::Rules::lock`]. If the shard does not serve the protocol, `reply` is dropped without a call.
     pub fn lock(protocol: Protocol, realm: RealmId, reply: LockReply) -> Self {
         let reply = Some(reply);
@@ -36,7 +36,7 @@ impl Mail {
         Self::new(protocol, LockRequest { realm, reply: None })
     }
 
-    /// Returns the [`LockRequest`] that this mail contains, or else the mail itself.
+    /// Returns the [`LockRequest`] that this engine message contains, or else the engine message itself.
     pub(crate) fn into_lock_request(self) -> Result<Box<LockRequest>, Self> {
         let protocol = self.protocol;
         self.body.downcast().map_err(|body| Self { protocol, body })
@@ -50,15 +50,15 @@ impl Mail {
         }
     }
 
-    /// The protocol that the mail is addressed to.
+    /// The protocol that the engine message is addressed to.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Takes the mail's body out.
+    /// Takes the engine message's body out.
     ///
     /// # Panics
-    /// If it is not a `T`. A protocol uses one type for all its mail.
+    /// If it is not a `T`. A protocol uses one type for all its engine message.
     pub fn open<T: Any>(self) -> T {
         *self.body.downcast().expect("one mail type per protocol")
     }

@@ -1,4 +1,4 @@
-//! A workspace's *terms*: the state and the limits that the operator has given it.
+//! A workspace's *policy*: the state and the limits that the operator has given it.
 
 use super::ledger::{Ledger, QUOTA};
 use super::records;
@@ -114,7 +114,7 @@ impl Limit {
 /// The `State` and the limits that the operator has given a workspace, except the limit on media. For a limit that is
 /// `None`, the relay's default applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Terms {
+pub(crate) struct TenantPolicy {
     #[n(0)]
     pub(crate) state: State,
     #[n(1)]
@@ -133,7 +133,7 @@ pub(crate) struct Terms {
 /// A workspace's own value of each of [`Limit::ALL`], in that order.
 pub(crate) type OwnLimits = [Option<u64>; Limit::ALL.len()];
 
-impl Terms {
+impl TenantPolicy {
     /// [`Self::limit`] for every limit.
     pub(crate) fn limits(&self, media_limit: Option<Option<u64>>) -> OwnLimits {
         std::array::from_fn(|at| self.limit(Limit::ALL[at], media_limit))
@@ -151,7 +151,7 @@ impl Terms {
         }
     }
 
-    /// Sets these limits. The limit on media bytes is not part of `Terms`, but has a record of its own. If `limits`
+    /// Sets these limits. The limit on media bytes is not part of `TenantPolicy`, but has a record of its own. If `limits`
     /// includes it, this returns the write that stores that record.
     pub(crate) fn set_limits(&mut self, limits: &[(Limit, Option<u64>)]) -> Option<Write> {
         let mut quota = None;
@@ -168,28 +168,28 @@ impl Terms {
         quota
     }
 
-    /// The write that stores the terms. The record exists only while they differ from the defaults.
+    /// The write that stores the policy. The record exists only while they differ from the defaults.
     pub(crate) fn record(&self) -> Write {
         if *self == Self::default() {
-            records::remove(records::TERMS.to_vec())
+            records::remove(records::TENANT_POLICY.to_vec())
         } else {
-            records::put(records::TERMS.to_vec(), self)
+            records::put(records::TENANT_POLICY.to_vec(), self)
         }
     }
 }
 
 /// The state and the limits that a workspace has in an archive.
 #[derive(Default)]
-pub struct ArchivedTerms {
-    terms: Terms,
+pub struct ArchivedPolicy {
+    tenant_policy: TenantPolicy,
     media_limit: Option<Option<u64>>,
 }
 
-impl ArchivedTerms {
+impl ArchivedPolicy {
     /// Takes note of a record of the workspace's main partition.
     pub fn note(&mut self, key: &[u8], value: &[u8]) {
         match key {
-            records::TERMS => self.terms = records::get(value).unwrap_or_default(),
+            records::TENANT_POLICY => self.tenant_policy = records::get(value).unwrap_or_default(),
             QUOTA => self.media_limit = records::get(value).ok(),
             _ => {}
         }
@@ -197,12 +197,12 @@ impl ArchivedTerms {
 
     /// What the workspace's clients may do.
     pub fn state(&self) -> State {
-        self.terms.state
+        self.tenant_policy.state
     }
 
     /// The workspace's own value of a limit, or `None` if the relay's applies.
     pub fn limit(&self, limit: Limit) -> Option<u64> {
-        self.terms.limit(limit, self.media_limit)
+        self.tenant_policy.limit(limit, self.media_limit)
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
 
     /// The record as releases up to 0.13.0 declare it.
     #[derive(Debug, PartialEq, Encode, Decode)]
-    struct EarlierTerms {
+    struct EarlierPolicy {
         #[n(0)]
         state: State,
         #[n(1)]
@@ -249,22 +249,23 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_read_terms_with_a_limit_on_devices() {
-        let terms = Terms {
+    fn earlier_releases_read_tenant_policy_with_a_limit_on_devices() {
+        let tenant_policy = TenantPolicy {
             state: State::Suspended,
             calls: Some(2),
             devices: Some(3),
-            ..Terms::default()
+            ..TenantPolicy::default()
         };
-        let earlier: EarlierTerms =
-            records::get(&minicbor::to_vec(terms).expect("encodes")).expect("decodes");
+        let earlier: EarlierPolicy =
+            records::get(&minicbor::to_vec(tenant_policy).expect("encodes")).expect("decodes");
 
-        let rewritten: Terms = records::get(&minicbor::to_vec(earlier).expect("encodes")).expect("decodes");
+        let rewritten: TenantPolicy =
+            records::get(&minicbor::to_vec(earlier).expect("encodes")).expect("decodes");
         assert_eq!(
             rewritten,
-            Terms {
+            TenantPolicy {
                 devices: None,
-                ..terms
+                ..tenant_policy
             }
         );
     }

@@ -1,9 +1,9 @@
-//! Builds Weald's *mail*, the messages that are posted to a shard, and hands arriving mail to the component that it is
+//! Builds Weald's *engine message*, the messages that are posted to a shard, and hands arriving engine message to the component that it is
 //! for.
 
 use super::rows::fill_row;
 use crate::core::wake::WakeHandle;
-use crate::core::{Effects, Mail, shard_of};
+use crate::core::{Effects, EngineMessage, shard_of};
 use crate::weald::config::Config;
 use crate::weald::context::Reply;
 use crate::weald::ids::PROTOCOL;
@@ -21,41 +21,41 @@ use drover_storage::RealmId;
 use drover_storage::blob::Output;
 use std::sync::Arc;
 
-impl From<Posted> for Mail {
+impl From<Posted> for EngineMessage {
     fn from(posted: Posted) -> Self {
         Self::new(PROTOCOL, posted)
     }
 }
 
-impl Mail {
+impl EngineMessage {
     /// Gives a shard new limits: see [`Config::with_limits_of`]. Post it to every shard.
     pub fn limits(config: Arc<Config>) -> Self {
         Posted::Reconfigure(config).into()
     }
 
-    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as mail, with the shard to post it to. `reply` is
+    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as engine message, with the shard to post it to. `reply` is
     /// dropped without a call if the store fails, or if this node does not serve
     /// [`restore_marker_realm`](crate::weald::blob::restore_marker_realm).
     pub fn restore_marker(passes: u64, reply: Reply<()>) -> (usize, Self) {
         (0, Posted::SetRestoreMarker(passes, reply).into())
     }
 
-    /// Builds the mail that tells the collector to delete expired records and media now. With `listing`, the pass also
-    /// lists the object store to find leftover objects. Returns the shard to post it to, and the mail.
+    /// Builds the engine message that tells the collector to delete expired records and media now. With `listing`, the pass also
+    /// lists the object store to find leftover objects. Returns the shard to post it to, and the engine message.
     pub fn collect(listing: bool, reply: Reply<Collected>) -> (usize, Self) {
         (0, collector::Note::Request { listing, reply }.into())
     }
 
-    /// Builds the mail that removes a device's wake registration, because the push gateway does not know the device's
-    /// `handle`. Returns the shard to post it to, and the mail.
+    /// Builds the engine message that removes a device's wake registration, because the push gateway does not know the device's
+    /// `handle`. Returns the shard to post it to, and the engine message.
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
         let shard = shard_of(&realm, shards);
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Builds the mail that reports `count` of a workspace's wakes as lost, because their queue was full or the push
+    /// Builds the engine message that reports `count` of a workspace's wakes as lost, because their queue was full or the push
     /// gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
-    /// to post it to, and the mail.
+    /// to post it to, and the engine message.
     pub fn wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
         (
             shard_of(&realm, shards),
@@ -63,24 +63,24 @@ impl Mail {
         )
     }
 
-    /// Builds the mail that tells a shard to store its workspaces' changed usage totals. The first such mail also opts
+    /// Builds the engine message that tells a shard to store its workspaces' changed usage totals. The first such engine message also opts
     /// the shard in to keeping totals: from then on it stores them when it shuts down, and passes them on with a
     /// workspace that another node takes over.
     ///
     /// `reply`, if there is one, is told whether all usage that the shard had counted when it got
-    /// the mail is durable.
+    /// the engine message is durable.
     pub fn save_totals(reply: Option<Reply<bool>>) -> Self {
         Posted::SaveTotals(reply).into()
     }
 
     /// Adds `used` to a workspace's usage totals, on whichever node serves it. Returns the shard to post it to, and the
-    /// mail.
+    /// engine message.
     pub fn used(realm: RealmId, used: Totals, shards: usize) -> (usize, Self) {
         (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
-    /// Builds the mail that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
-    /// like a refusal of its own. Returns the shard to post it to, and the mail.
+    /// Builds the engine message that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
+    /// like a refusal of its own. Returns the shard to post it to, and the engine message.
     pub fn refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
         let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
         (shard, Posted::Refused(realm, limit).into())
@@ -88,9 +88,9 @@ impl Mail {
 }
 
 impl Completion {
-    /// The mail that delivers `output`, and the shard to post it to.
-    pub fn mail(self, output: Output) -> (usize, Mail) {
-        (self.shard, Posted::Blob(self.ticket, output).into())
+    /// The engine message that delivers `output`, and the shard to post it to.
+    pub fn engine_message(self, output: Output) -> (usize, EngineMessage) {
+        (self.shard, Posted::Blob(self.request_id, output).into())
     }
 
     /// Whether the object store's job should end without waiting for uploads to be moved from their temporary keys to
@@ -99,21 +99,21 @@ impl Completion {
         self.unmoved != UnmovedUploads::Await
     }
 
-    /// Like [`Completion::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an
+    /// Like [`Completion::engine_message`], for a job that has looked up the lengths of objects. Use it if one of them is an
     /// upload that is still under its temporary key in the bucket. Unless the job was started with
     /// `UnmovedUploads::Accept`, it gets `Output::Done` in place of the lengths, which tells it that an upload has not
     /// been moved yet.
-    pub fn mail_unmoved(self, output: Output) -> (usize, Mail) {
+    pub fn post_unmoved(self, output: Output) -> (usize, EngineMessage) {
         match self.unmoved {
-            UnmovedUploads::Accept => self.mail(output),
-            UnmovedUploads::Await | UnmovedUploads::Report => self.mail(Output::Done),
+            UnmovedUploads::Accept => self.engine_message(output),
+            UnmovedUploads::Await | UnmovedUploads::Report => self.engine_message(Output::Done),
         }
     }
 }
 
 impl Weald {
     /// Passes a message that was posted to this shard to the component that handles it.
-    pub(crate) fn on_mail(&mut self, posted: Posted, fx: &mut dyn Effects) {
+    pub(crate) fn on_engine_message(&mut self, posted: Posted, fx: &mut dyn Effects) {
         match posted {
             Posted::AdmissionQuery {
                 origin,
@@ -142,7 +142,7 @@ impl Weald {
                     refusals: Refusals::only(Limit::Wakes, count),
                     ..Totals::default()
                 };
-                self.on_mail(Posted::Used(realm, used), fx);
+                self.on_engine_message(Posted::Used(realm, used), fx);
             }
             Posted::Collector(note) => {
                 self.run(fx, |collector: &mut Collector, cx| collector.on_note(note, cx))
@@ -170,8 +170,8 @@ impl Weald {
                 }
                 reply(rows);
             }
-            Posted::Blob(ticket, output) => self.run(fx, |objects: &mut Objects, cx| {
-                objects.job_done(ticket, output, cx)
+            Posted::Blob(request_id, output) => self.run(fx, |objects: &mut Objects, cx| {
+                objects.job_done(request_id, output, cx)
             }),
             // After a restore, the marker makes this many collector passes keep the objects that have no record.
             Posted::SetRestoreMarker(passes, reply) => {
@@ -189,7 +189,7 @@ impl Weald {
                 if let Some(realm) = realm {
                     let mut used = Totals::default();
                     used.refusals.count(limit);
-                    self.on_mail(Posted::Used(realm, used), fx);
+                    self.on_engine_message(Posted::Used(realm, used), fx);
                 }
             }
             Posted::SaveTotals(reply) => {
@@ -202,7 +202,7 @@ impl Weald {
     }
 }
 
-impl From<collector::Note> for Mail {
+impl From<collector::Note> for EngineMessage {
     fn from(note: collector::Note) -> Self {
         Posted::Collector(note).into()
     }
