@@ -86,7 +86,7 @@ impl Bench {
 }
 
 /// Waits for a child. Returns its status and what it used.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn wait(pid: u32) -> (i32, libc::rusage) {
     let mut status = -1;
     // SAFETY: `rusage` holds only integers, and both pointers are to live locals.

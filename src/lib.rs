@@ -32,7 +32,7 @@
 //! | [`os`] | small wrappers around the operating system |
 //! | [`failure`] | errors and exit codes |
 
-#![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
+#![cfg_attr(test, expect(clippy::unwrap_used))] // A test that can't go on should stop.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod backup;

@@ -30,7 +30,7 @@ const HUGE_PAGES_MAY_BE_SPLIT: std::ffi::c_long = 1;
 /// Sets the options that keep mimalloc from doing long work on a shard, and from holding on to free memory. Its
 /// environment variables override them.
 fn tune_allocator() {
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     // SAFETY: the options exist, and no other thread runs yet.
     unsafe {
         mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);

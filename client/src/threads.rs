@@ -11,7 +11,7 @@ use std::task::Poll;
 const TOKIO_REFUSAL: &str = "OS can't spawn worker thread: ";
 
 /// Starts a detached thread. Returns an error if the system refuses it.
-#[allow(clippy::disallowed_methods, reason = "the client starts its threads here")]
+#[expect(clippy::disallowed_methods, reason = "the client starts its threads here")]
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let spawned = std::thread::Builder::new().name(name.into()).spawn(run);
     spawned.map(drop).map_err(|error| refusal(&error.to_string()))

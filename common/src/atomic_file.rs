@@ -124,7 +124,7 @@ fn claim_and_rename(hidden: NamedTempFile, path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
+#[expect(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use std::os::unix::fs::{MetadataExt as _, symlink};

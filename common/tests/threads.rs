@@ -1,6 +1,6 @@
 //! What the death of a thread leads to. A process can install only one watcher, which hears only of the first death, so
 //! this suite has a single test.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use drover_common::process::threads::{self, Thread};
 use drover_test_features::wait::until;

@@ -1,6 +1,6 @@
 //! Behaviour of the engine, rule by rule, with virtual time and the real embedded store. There is one module per area,
 //! and each test's name or comment states the rule that it checks. The shards run on the host in `tests/host`.
-#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+#![expect(clippy::unwrap_used, unreachable_pub)]
 
 mod protocols;
 

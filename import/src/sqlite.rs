@@ -84,7 +84,7 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
 /// Replaces SQLite's `fchown` with a function that does nothing, because a system call filter may kill the process for
 /// that call. SQLite makes the call when it runs as root, to give a journal the same owner as its database. Our copies
 /// of the two files have the same owner already.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn disable_fchown() {
     type Fchown = extern "C" fn(c_int, u32, u32) -> c_int;
     extern "C" fn succeed(_: c_int, _: u32, _: u32) -> c_int {

@@ -48,7 +48,7 @@
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
 
 #![forbid(unsafe_code)]
-#![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
+#![cfg_attr(test, expect(clippy::unwrap_used))] // A test that can't go on should stop.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod activity;

@@ -3,7 +3,7 @@
 //! call or arrives twice, late or out of order; that shed frames are counted; and that slow or flooding participants do
 //! not affect the others.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use drover_common::time::{MonoTime, WallTime};

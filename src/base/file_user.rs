@@ -270,7 +270,7 @@ mod system {
     }
 
     /// Sets the file user and the file group of the calling thread.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     pub(super) fn switch_to(owner: Owner) -> io::Result<()> {
         let rights = capabilities(None)?;
         // SAFETY: these calls take no pointers. They report no error, but return the previous id, so the last one shows

@@ -116,7 +116,7 @@ mod token {
     }
 
     /// Calls `fcntl` for a range of the file, and returns the range as the call has left it.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn lock(
         file: &File,
         command: libc::c_int,

@@ -101,7 +101,7 @@ fn height() -> usize {
         ws_ypixel: 0,
     };
     // SAFETY: TIOCGWINSZ writes one `winsize` through the pointer, or nothing if it fails.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     unsafe {
         libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size)
     };

@@ -46,13 +46,13 @@ pub(crate) enum Kind {
     /// Text that is validated by a function. The first field describes the allowed values for the reference page. The
     /// second is the function, whose error message must not quote the text.
     Checked(
-        #[cfg_attr(not(test), allow(dead_code))] &'static str,
+        #[cfg_attr(not(test), expect(dead_code))] &'static str,
         fn(&str) -> Result<(), String>,
     ),
     /// As [`Kind::Checked`], for items separated by commas. The function gets the whole list as one text. In relay.toml
     /// the list may be an array.
     List(
-        #[cfg_attr(not(test), allow(dead_code))] &'static str,
+        #[cfg_attr(not(test), expect(dead_code))] &'static str,
         fn(&str) -> Result<(), String>,
     ),
     /// Anything that is not blank.

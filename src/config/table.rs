@@ -39,10 +39,9 @@ pub(super) const SECTIONS: &[Section] = &[
 /// The settings of one feature.
 pub(crate) struct Section {
     /// The section's heading in docs/reference/configuration.md.
-    #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) title: &'static str,
     /// The Markdown text that introduces the section in docs/reference/configuration.md.
-    #[cfg_attr(not(test), allow(dead_code))]
+    #[cfg_attr(not(test), expect(dead_code))]
     pub(crate) intro: &'static str,
     /// The name of the section's table in relay.toml. Several sections may share `relay`.
     pub(crate) table: &'static str,
@@ -229,7 +228,7 @@ pub(crate) const CEILING: Kind = Kind::Number {
 /// Defines a `Key` constant for each row, and `KEYS`, the list of them.
 macro_rules! settings {
     ($($key:ident $name:literal $(| $alias:literal)* : $kind:expr, $default:expr, $shown:ident, $doc:literal;)*) => {
-        #[allow(non_upper_case_globals)] // They read as the variants of an enum.
+        #[expect(non_upper_case_globals)] // They read as the variants of an enum.
         impl Key {
             $(pub(crate) const $key: Key = Key(&Row {
                 name: $name, aliases: &[$($alias),*], kind: $kind, default: $default, shown: Shown::$shown, doc: $doc,

@@ -6,7 +6,7 @@
 /// `nice` alone lets a thread finish its time slice, which delays a SEND by a millisecond or more. From Linux 6.12 on,
 /// a thread that wakes up preempts one with a longer slice, so this function requests a long slice. On older kernels,
 /// or if a seccomp filter forbids the system call, it has no effect.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub(crate) fn yield_to_shards() {
     if drover_common::process::priority::may_set_priority() {
         /// The time slice that this thread asks for, which is several times the kernel's default.

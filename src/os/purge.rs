@@ -44,7 +44,7 @@ fn purge() {
     // `mi_collect` works only on a thread that has allocated before.
     drop(std::hint::black_box(Box::new(0)));
 
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     // SAFETY: `mi_collect` has no preconditions, and any thread may call it.
     unsafe {
         libmimalloc_sys::mi_collect(true)

@@ -17,7 +17,7 @@ pub(crate) fn runtime() -> Result<Runtime, Failure> {
     build().map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))
 }
 
-#[allow(clippy::disallowed_methods, reason = "the runtime's threads start here")]
+#[expect(clippy::disallowed_methods, reason = "the runtime's threads start here")]
 fn build() -> io::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     builder

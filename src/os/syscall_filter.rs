@@ -44,7 +44,7 @@ pub(crate) fn may_change_file_user() -> bool {
 /// Whether a process survives the system calls `calls`, which a forked child tries out. Returns `false` if the test
 /// cannot be made. The child passes -1 as the first argument, so `calls` may hold only calls that then fail without any
 /// effect.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn survives(calls: &[libc::c_long]) -> bool {
     const ZERO: libc::c_long = 0;
     // SAFETY: the child makes only system calls, so it needs no lock that another thread held, and it never returns. The

@@ -29,7 +29,7 @@ impl Sockets {
         if descriptors.len() == 0 || IS_TAKEN.swap(true, Ordering::Relaxed) {
             return Ok(Self(None));
         }
-        #[allow(unsafe_code)]
+        #[expect(unsafe_code)]
         // SAFETY: `listen_fds` has checked that they are open and meant for this process, and they are taken only once.
         let sockets = descriptors.map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) });
         Ok(Self(Some(InheritedSockets::new(sockets).map_err(failed)?)))

@@ -71,7 +71,7 @@ pub enum Item<'a> {
         value: &'a [u8],
     },
     /// A record of a stream, with the fields of [`crate::stream::Append`].
-    #[allow(missing_docs)]
+    #[expect(missing_docs)]
     Record {
         stream: Stream,
         seq: u64,

@@ -63,7 +63,7 @@ pub mod archive;
 pub mod blob;
 pub mod cluster;
 #[cfg(feature = "contract")]
-#[allow(clippy::disallowed_methods, reason = "it consists of tests")]
+#[expect(clippy::disallowed_methods, reason = "it consists of tests")]
 pub mod contract;
 pub mod control;
 pub mod embedded;

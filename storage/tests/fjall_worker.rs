@@ -1,6 +1,6 @@
 //! fjall starts its own threads, so their panic is recognised by their name. Only the first death of a thread is
 //! reported in a process, so this test is a suite of its own.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use drover_common::process::threads;
 use drover_storage::embedded::Embedded;

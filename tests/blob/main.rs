@@ -1,5 +1,5 @@
 //! Media objects and archives, end to end. The tests in `s3` need `versitygw` (see docs/internals/testing.md) and are ignored by default.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod archive;
 mod backups;

@@ -1,6 +1,6 @@
 //! Chaos tests: the real program over failing disks, limits and signals. It must lose nothing acknowledged and must
 //! report the cause.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod damage;
 mod descriptors;

@@ -19,12 +19,12 @@
 //! | `totals` | test: stopping all nodes at once |
 //! | `balancer` | tests: `/hostnames`, and HAProxy following it |
 //! | `bench` | tests: `drover bench` |
-#![allow(clippy::unwrap_used)] // A test that can't go on should stop.
+#![expect(clippy::unwrap_used)] // A test that can't go on should stop.
 
 mod adding;
 mod balancer;
 mod bench;
-#[allow(dead_code)] // Shared with the suite of the console.
+#[expect(dead_code)] // Shared with the suite of the console.
 #[path = "../operations/browser.rs"]
 mod browser;
 mod clients;

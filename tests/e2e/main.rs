@@ -1,5 +1,5 @@
 //! End-to-end tests: the program itself, real sockets, real files, real signals. One binary, a module for each story.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 #[cfg(feature = "bench")]
 mod bench;

@@ -1,5 +1,5 @@
 //! `drover import` and `drover export`, with real processes.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod adding;
 mod advice;

@@ -1,5 +1,5 @@
 //! What operators do to the program: signals, renewals, proxies, mistakes.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod access;
 mod acme;

@@ -1,5 +1,5 @@
 //! Skald, TrueSeal, the federation hub and the QUIC front end. Many of these tests wait for a timer, so they share a program.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod federation;
 mod libraries;

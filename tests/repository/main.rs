@@ -1,5 +1,5 @@
 //! Rules about the source tree itself.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod blocking;
 mod causes;

@@ -55,7 +55,7 @@
 //! A relay begins as a [`Bound`]. [`Bound::add_protocol`] adds a protocol, which is reached through a [`Route`] of the
 //! [`PublicListener`] or through a [`Transport`] of its own. `examples/unix_socket.rs` adds a front end from outside.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
+#![cfg_attr(test, expect(clippy::unwrap_used))]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod clock;

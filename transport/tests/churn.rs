@@ -1,7 +1,7 @@
 //! Checks for leaks after thousands of connections that end in different ways. It has its own process, because it counts
 //! the process's descriptors.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;

@@ -1,6 +1,6 @@
 //! The relay at the descriptor limit. It has its own process, because the limit applies to the whole process.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;

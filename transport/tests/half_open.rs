@@ -1,7 +1,7 @@
 //! The limits on sockets that connect and never upgrade. It has its own process, because the limit on open files applies
 //! to the whole process.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;

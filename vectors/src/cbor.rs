@@ -43,7 +43,7 @@ pub enum Item {
 
 /// Why bytes are not a canonical item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Fault {
     #[error("the bytes end early")]
     Truncated,

@@ -83,7 +83,7 @@ pub struct Step {
 
 /// The action or expectation of a step. See vectors/README.md, "Steps".
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum What {
     Opens {
         groups: Option<Json>,
@@ -152,7 +152,7 @@ pub struct Exhausts {
 
 /// How far an `opens` step takes the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Until {
     Fresh,
     Challenged,
@@ -170,7 +170,7 @@ pub struct Frame {
 
 /// What a connection can send.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Message {
     Frame(Frame),
     Raw(String),

@@ -1,7 +1,7 @@
 //! Checks the data files against implementations that did not produce them: `wire`, which the relay uses; the runner's
 //! own codec; ciborium as a second decoder; a second BLAKE3; and the Ed25519 of aws-lc. The files were made with cbor2,
 //! libsodium and the C Argon2 (vectors/README.md).
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 #[path = "data/blake3.rs"]
 mod blake3;

@@ -12,7 +12,7 @@ pub mod pipe;
 mod sealed;
 
 /// The frame types. Protobuf has no fixed-size fields, so lengths are unchecked here.
-#[allow(missing_docs, reason = "generated; the schema documents each message")]
+#[expect(missing_docs, reason = "generated; the schema documents each message")]
 pub mod proto {
     include!("skald/relay.generated.rs");
 }
@@ -51,7 +51,7 @@ impl fmt::Debug for NamespaceId {
 
 /// The code of an `AuthError` or `Error` frame. `Display` gives the text that goes with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the error texts describe the variants")]
+#[expect(missing_docs, reason = "the error texts describe the variants")]
 #[non_exhaustive]
 pub enum Code {
     #[error("no login arrived in time")]

@@ -1,5 +1,5 @@
 //! The CQL store on the real database at `DROVER_TEST_CQL`. `tests/services/cql-tests` runs these tests.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod access;
 mod compression;

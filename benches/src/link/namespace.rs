@@ -1,7 +1,7 @@
 //! Network namespaces and their TUN devices. Work inside a namespace runs on a new thread, so the calling thread stays
 //! where it is. The kernel removes a namespace when nothing uses it any more.
 
-#![allow(unsafe_code)]
+#![expect(unsafe_code)]
 
 use crate::base::error::{Doing, Error};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};

@@ -399,7 +399,7 @@ fn not_a_relay() -> io::Error {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
+#[expect(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,5 +1,5 @@
 //! The client library, through its public interface.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod calls;
 mod common;

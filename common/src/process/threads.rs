@@ -95,7 +95,7 @@ impl Thread {
         run: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<JoinHandle<T>> {
         let name = self.name.clone();
-        #[allow(clippy::disallowed_methods, reason = "the relay starts its threads here")]
+        #[expect(clippy::disallowed_methods, reason = "the relay starts its threads here")]
         let builder = thread::Builder::new().name(name.clone());
         let spawned = builder.spawn(move || {
             let _guard = self.enter();

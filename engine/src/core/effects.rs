@@ -24,7 +24,7 @@ pub enum CloseHow {
 
 /// Why the engine ended a connection, for the counters of docs/reference/monitoring.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum CloseReason {
     Client,
     HandshakeDeadline,

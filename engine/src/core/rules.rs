@@ -22,7 +22,7 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 /// closed or moved; [`crate::core::Connections`] then finds no session.
 ///
 /// A new protocol needs only the seven methods without a default. The others are grouped by the feature that needs them.
-#[allow(unused_variables)]
+#[expect(unused_variables)]
 pub trait Rules: Send {
     // Every protocol needs these.
     // ---------------------------

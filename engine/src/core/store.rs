@@ -8,7 +8,7 @@ use drover_storage::{Done, Generation, Partition, RealmId, Records, Store, Store
 
 /// A request to a store.
 #[derive(Debug)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 #[non_exhaustive]
 pub enum Request {
     Append(Vec<Part>),
@@ -59,7 +59,7 @@ pub enum Request {
 /// The answer to the [`Request`] of the same name. `Take` is answered by `Head`, `ReadSeqs` by `Read`, and
 /// `Scan` by `Load`.
 #[derive(Debug)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 #[non_exhaustive]
 pub enum Answer {
     Append(Vec<Result<(), StoreError>>),

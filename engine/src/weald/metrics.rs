@@ -12,7 +12,7 @@ use drover_wire::ws;
 /// so a new limit goes at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Limit {
     SendFrames,
     SendBytes,

@@ -1,6 +1,6 @@
 //! Calls over whole paths in virtual time: a frame is dropped only if that makes later frames younger.
 
-#![allow(clippy::unwrap_used)] // A test that can't go on should stop.
+#![expect(clippy::unwrap_used)] // A test that can't go on should stop.
 
 mod call;
 mod random;

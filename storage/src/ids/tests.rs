@@ -1,6 +1,6 @@
 //! The id files on a real file system.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use super::budget::DiskBudget;
 use super::*;

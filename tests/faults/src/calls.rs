@@ -3,12 +3,7 @@
 //!
 //! SAFETY: every function passes its arguments to the kernel unchanged, under the contract of the C function of the same
 //! name. Pointers are dereferenced only where a comment says so.
-#![allow(missing_docs, reason = "each is what the C library's manual says of it")]
-#![allow(unreachable_pub, reason = "reached by name, not by path")]
-#![allow(
-    clippy::missing_safety_doc,
-    reason = "under the rules of the call of that name"
-)]
+#![expect(unreachable_pub, reason = "reached by name, not by path")]
 
 use crate::control::{Call, Fault, bytes_of, fail, fault, path_of};
 use libc::{c_char, c_int, c_long, c_uint, c_void, iovec, mode_t, off64_t, size_t, ssize_t};

@@ -1,11 +1,6 @@
 //! Replacements for the C library's functions that start a thread and that let one sleep. The standard library panics
 //! if a sleep fails, so a test can use that to end a thread in the middle of its work.
-#![allow(missing_docs, reason = "each is what the C library's manual says of it")]
-#![allow(unreachable_pub, reason = "reached by name, not by path")]
-#![allow(
-    clippy::missing_safety_doc,
-    reason = "under the rules of the call of that name"
-)]
+#![expect(unreachable_pub, reason = "reached by name, not by path")]
 
 use crate::control::{Call, fail, fault};
 use libc::{c_int, c_void, clockid_t, pthread_attr_t, pthread_t, timespec};

@@ -1,5 +1,5 @@
 //! An allocator that measures peak heap use per thread, so parallel tests don't affect each other.
-#![allow(unsafe_code)] // GlobalAlloc is an unsafe trait; see the reason at the block.
+#![expect(unsafe_code)] // GlobalAlloc is an unsafe trait; see the reason at the block.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

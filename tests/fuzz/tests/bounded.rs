@@ -1,6 +1,6 @@
 //! Every target, bounded: its corpus, then so many rounds of inputs made and damaged with a fixed seed. A failure
 //! prints the input, to be put into `tests/fuzz/corpus/TARGET/`.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -13,7 +13,7 @@
 //! | `database` | what a store that nodes share demands of them |
 //! | `invites` | the results of hashing codes, which tests share |
 //! | [`weald`] | [`weald::World`]: a host of Weald, with its clients' frames and flows |
-#![allow(missing_docs, clippy::new_without_default, clippy::unwrap_used)]
+#![expect(missing_docs, clippy::new_without_default, clippy::unwrap_used)]
 
 mod cluster;
 mod conn;

@@ -137,7 +137,7 @@ impl Database {
     ///
     /// # Errors
     /// If the request is invalid.
-    #[allow(clippy::result_large_err, reason = "the driver's error type")]
+    #[expect(clippy::result_large_err, reason = "the driver's error type")]
     pub fn answer(&mut self, request: Request) -> Result<Response, ExecutionError> {
         let batch = Batch::decode(request);
         let outcome = self.execute(&batch).map_err(|why| error(DbError::Invalid, why))?;

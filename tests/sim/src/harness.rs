@@ -89,7 +89,7 @@ impl Simulation {
 ///
 /// The methods with default bodies are hooks. The harness calls them when something enters or leaves the engine, so
 /// that the model can observe it and a saboteur (a deliberate fault) can change it.
-#[allow(unused_variables)]
+#[expect(unused_variables)]
 pub trait Scenario {
     /// Called each time the simulated relay process starts. Returns the protocol's engine, its `Rules`, for each shard.
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>>;

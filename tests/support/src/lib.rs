@@ -12,7 +12,7 @@
 //! | [`manual`] | the manual's links and tutorials |
 //! | [`memory`] | peak memory against a bound |
 //! | [`mount`] | a small disk |
-#![allow(missing_docs, clippy::unwrap_used)]
+#![expect(missing_docs, clippy::unwrap_used)]
 
 pub mod environment;
 pub mod faults;

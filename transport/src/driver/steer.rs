@@ -1,6 +1,6 @@
 //! Has the kernel choose among the UDP sockets that share a port by the first bytes of a packet, instead of by its source.
 
-#![allow(unsafe_code)]
+#![expect(unsafe_code)]
 
 use libc::{
     BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_K, BPF_LD,

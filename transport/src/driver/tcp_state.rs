@@ -1,7 +1,7 @@
 //! Reads the kernel's TCP state of a socket, and sets its timeouts, acknowledgements and limits on unsent bytes and on the
 //! receive window.
 
-#![allow(unsafe_code)]
+#![expect(unsafe_code)]
 
 use libc::{IPPROTO_TCP, c_int, socklen_t};
 use socket2::SockRef;

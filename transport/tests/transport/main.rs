@@ -1,5 +1,5 @@
 //! The transport over real sockets. The tests beside this folder each need a process of their own.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod cluster;
 mod idle;

@@ -1,6 +1,6 @@
 //! The front end of `examples/unix_socket.rs`, with the real engine behind it.
 
-#[allow(dead_code, reason = "its `main` is not called")]
+#[expect(dead_code, reason = "its `main` is not called")]
 #[path = "../../examples/unix_socket.rs"]
 mod example;
 

@@ -62,7 +62,7 @@ pub enum FrameError {
 /// One frame. `Display` writes its JSON text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[allow(missing_docs)] // Fields have their names on the wire.
+#[expect(missing_docs)] // Fields have their names on the wire.
 pub enum Frame<'a> {
     /// The hub's challenge, and the first frame of a connection.
     HubHello {

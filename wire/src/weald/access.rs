@@ -25,7 +25,7 @@ pub struct Quorum {
 /// One version of a workspace's access set. Lists are in wire order; [`AccessSet::decode`] does not check that they are
 /// sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // docs/protocol/access.md, by name.
+#[expect(missing_docs)] // docs/protocol/access.md, by name.
 pub struct AccessSet {
     pub workspace: [u8; 32],
     pub version: u64,

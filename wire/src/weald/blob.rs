@@ -40,7 +40,7 @@ const PART_BYTES_MIN: usize = 3;
 /// A decoded BLOB request. The relay ignores `workspace`, because the group determines the workspace. `session` is the
 /// id of a multipart upload; decoding does not check its length.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // docs/protocol/retention.md, by name.
+#[expect(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Request<'a> {
     Put {
         workspace: &'a [u8],

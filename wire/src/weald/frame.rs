@@ -109,7 +109,7 @@ impl From<cbor::Error> for DecodeError {
 
 /// One frame; slices borrow from the message it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // The fields are those of docs/protocol/frames.md, by name.
+#[expect(missing_docs)] // The fields are those of docs/protocol/frames.md, by name.
 #[non_exhaustive]
 pub enum Frame<'a> {
     Connect {
@@ -219,7 +219,7 @@ pub enum Frame<'a> {
 
 /// The requests and responses of the KEYS frame, with which devices publish and fetch MLS key packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Keys<'a> {
     Publish { packages: BytesList<'a> },
     Published { remaining: u32 },
@@ -230,7 +230,7 @@ pub enum Keys<'a> {
 
 /// The requests and responses of the WAKE frame, with which a device manages its registration for push notifications.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Wake<'a> {
     Register {
         handle: [u8; 16],

@@ -19,7 +19,7 @@ mod tag {
 /// A decoded request. The lengths of tokens and groups are not checked, since a wrong length simply matches nothing, and
 /// a revocation gets the same response for any token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // docs/protocol/invites.md, by name.
+#[expect(missing_docs)] // docs/protocol/invites.md, by name.
 #[non_exhaustive]
 pub enum Request<'a> {
     /// Ask whether this device may administer invites.
@@ -125,7 +125,7 @@ impl State {
 
 /// One entry in the list of invites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub struct Summary {
     pub token: Token,
     /// When the relay stored the invite, not what the record claims.
@@ -147,7 +147,7 @@ const SUMMARY_BYTES_MIN: usize = 1 + 17 + 5 + 5;
 
 /// The relay's response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 #[non_exhaustive]
 pub enum Response<'a> {
     Authority(bool),

@@ -19,7 +19,7 @@ const BUNDLE_BYTES_MIN: usize = 37;
 
 /// A decoded request. Field lengths are not checked, since a value of the wrong length simply matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Request<'a> {
     Reserve {
         token: &'a [u8],
@@ -128,7 +128,7 @@ impl<'a> Request<'a> {
 
 /// The ciphertext that an invite carries for the joining device, for one group at one epoch. The relay cannot read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub struct Bundle<'a> {
     pub group: GroupId,
     pub epoch: u64,
@@ -137,7 +137,7 @@ pub struct Bundle<'a> {
 
 /// The relay's response to a JOIN [`Request`], which is one step of redeeming an invite.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
+#[expect(missing_docs)]
 pub enum Response<'a> {
     Reserved { expires_at_ms: u64 },
     Bundles(Vec<Bundle<'a>>),

@@ -1,5 +1,5 @@
 //! Checks the codec's promises about allocation with a counting allocator.
-#![allow(unsafe_code)] // GlobalAlloc is an unsafe trait; see the reason at the block.
+#![expect(unsafe_code)] // GlobalAlloc is an unsafe trait; see the reason at the block.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,5 +1,5 @@
 //! Tests of the wire formats, with one module per topic. Each test is named after the rule that it checks.
-#![allow(clippy::unwrap_used)] // A test that can't go on should stop.
+#![expect(clippy::unwrap_used)] // A test that can't go on should stop.
 
 mod access;
 mod allocations;

@@ -131,7 +131,7 @@ impl Coordinators {
     /// A request that was sent twice succeeds if `has_effect` returns true for either result, as it does for any answer
     /// to a read. Otherwise a write counts as timed out, even if its condition has failed: one copy may have been
     /// applied unnoticed, and so have made the other's condition fail.
-    #[allow(clippy::result_large_err, reason = "the driver's error type")]
+    #[expect(clippy::result_large_err, reason = "the driver's error type")]
     pub(super) async fn send<T, F>(
         self: &Arc<Self>,
         access: Access,

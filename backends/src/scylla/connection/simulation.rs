@@ -29,7 +29,7 @@ impl Time for Simulated {
     }
 }
 
-#[allow(clippy::result_large_err, reason = "the driver's error type")]
+#[expect(clippy::result_large_err, reason = "the driver's error type")]
 fn encode(environment: &dyn Environment, statement: &Bound<'_>) -> Result<(usize, Bytes), ExecutionError> {
     let number = statement.kind as usize;
     let mut values = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn token(environment: &dyn Environment, query: &Bound<'_>) -> Result<
 }
 
 /// One attempt of a request.
-#[allow(clippy::result_large_err, reason = "the driver's error type")]
+#[expect(clippy::result_large_err, reason = "the driver's error type")]
 pub(super) async fn execute(
     environment: &dyn Environment,
     route: Arc<Route>,

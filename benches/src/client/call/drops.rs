@@ -51,7 +51,7 @@ impl std::iter::Sum for Drops {
 }
 
 /// The packets that the kernel has dropped on their way into a socket, or 0 if it does not say.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn receive_drops(socket: RawFd) -> u64 {
     const DROPS: usize = libc::SK_MEMINFO_DROPS as usize;
     let mut counters = [0_u32; DROPS + 1];

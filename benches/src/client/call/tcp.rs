@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 /// `None` if the kernel does not say.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub(super) fn connection(socket: &impl AsRawFd) -> Option<Connection> {
     // SAFETY: the structure consists of integers, for which zero is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };

@@ -379,7 +379,7 @@ impl ConnectedRelay {
 /// Lets the calling thread run only on a core that would otherwise be idle.
 ///
 /// With `nice` alone the thread would keep a core to the end of its time slice.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn run_only_on_idle_cores() {
     // SAFETY: all zeros are a valid `sched_param`, which the call only reads.
     unsafe {

@@ -92,7 +92,7 @@ impl AsyncUdpSocket for UnmarkedSocket {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
+#[expect(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::net::transport::Endpoint;

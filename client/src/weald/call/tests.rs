@@ -1,6 +1,6 @@
 //! A call in which nobody speaks. The tests move its time of activity back, in place of waiting.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use super::*;
 use crate::{Endpoint, RelayUrl};

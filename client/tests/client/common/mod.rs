@@ -1,5 +1,5 @@
 //! The model relay behind a real socket, with the faults a network brings.
-#![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#![expect(unreachable_pub, clippy::unwrap_used)]
 
 pub mod model;
 pub mod services;

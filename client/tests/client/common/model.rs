@@ -1,6 +1,6 @@
 //! A relay in memory, enough of one to drive clients against: no sockets, no clock. Used by the session's unit tests and,
 //! behind a socket, by the integration tests.
-#![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#![expect(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::collections::{HashMap, HashSet, VecDeque};
 

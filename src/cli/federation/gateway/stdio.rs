@@ -42,7 +42,7 @@ pub(super) fn is_input_null() -> bool {
 /// Makes a background job's read of its terminal fail with `EIO`. By default such a read suspends the whole process.
 fn keep_running_in_background() {
     // SAFETY: `SIG_IGN` installs no handler, and nothing else in the process uses this signal.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     unsafe {
         libc::signal(libc::SIGTTIN, libc::SIG_IGN);
     }

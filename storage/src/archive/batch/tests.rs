@@ -1,5 +1,5 @@
 //! The work of loading and dumping many small realms and streams, counted on the embedded store.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use crate::archive::{Item, Loader, Source, contents, dump};
 use crate::control::DirectoryKind;

@@ -37,10 +37,6 @@ pub(super) enum Phase {
     Audit,
 }
 
-#[allow(
-    clippy::large_enum_variant,
-    reason = "the large one, a database answer, is also the most frequent"
-)]
 pub(super) enum Event {
     /// A new process starts on the machine with this index.
     Start(usize),

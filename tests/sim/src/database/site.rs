@@ -174,7 +174,7 @@ impl Site {
         self.database = snapshot;
     }
 
-    #[allow(clippy::result_large_err, reason = "the driver's error type")]
+    #[expect(clippy::result_large_err, reason = "the driver's error type")]
     /// Answers a request from a node in `place`, unless the run's saboteur (deliberate fault) falsifies the answer.
     fn answer(&mut self, place: Place, request: Request) -> Result<Response, ExecutionError> {
         // `local-claim` lets one datacenter alone decide the claim to be the keyspace's home, the one place that may

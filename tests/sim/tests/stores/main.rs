@@ -1,6 +1,6 @@
 //! The simulator's stores keep the contract of all stores, and the CQL store makes few requests and divides its pools
 //! between workspaces.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod costs;
 mod database;

@@ -1,5 +1,5 @@
 //! Whole runs of the simulator. They have a process of their own, because each captures the log of its thread.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod cluster;
 mod database;

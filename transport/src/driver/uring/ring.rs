@@ -11,7 +11,7 @@
 //!   provided and the completion that names it, and outlives the pool's registration.
 //! - All other operations reference no memory, or only a static.
 
-#![allow(unsafe_code)]
+#![expect(unsafe_code)]
 
 mod pool;
 mod udp;

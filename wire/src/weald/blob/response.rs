@@ -44,7 +44,7 @@ pub struct Position {
 
 /// The relay's response to a BLOB request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // docs/protocol/retention.md, by name.
+#[expect(missing_docs)] // docs/protocol/retention.md, by name.
 pub enum Response<'a> {
     Upload {
         url: &'a str,

@@ -1,5 +1,5 @@
 //! Backups of a frozen store: what they hold, and what they cost.
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 use super::*;
 use crate::archive::{CHUNK_BYTES, Item, Rules, Scope, Selection, Source, State, dump_since, each_item};
