@@ -525,7 +525,7 @@ impl<D: Driver> Turn<D> {
                 // `deliver` tells the forwarder instead of the engine if another node serves the connection.
                 Task::Conn(ConnEvent::Progressed, id) => _ = self.deliver(id, ClientEvent::Progress),
                 Task::Conn(ConnEvent::HasCapacity, id) => {
-                    _ = self.shard.handle(now, Event::Capacity { conn: id }, &mut self.io)
+                    self.shard.handle(now, Event::Capacity { conn: id }, &mut self.io);
                 }
             }
         }
