@@ -4,7 +4,8 @@
 //! **Nothing in this crate is promised:** any of its items may change with any release.
 //!
 //! A MEDIA frame is parsed in place ([`MediaFrame`]), charged to its sender ([`Sender`]), and forwarded unchanged to
-//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`MediaQueue`]). None of that takes a lock.
+//! every other participant ([`Calls::forward`]), whose queue holds a reference to it ([`MediaQueue`]).
+//! None of that takes a lock.
 //!
 //! In the example, three connections join a call, and one of them speaks:
 //!
@@ -42,7 +43,7 @@
 //! | `activity` | when a call was last active |
 //! | `atomic_time` | a point in time that threads share |
 //! | `sources` | the addresses from which participants are connected |
-//! | [`queue`] | one recipient's MEDIA queue, bounded in size and age, with a queue for each video |
+//! | [`queue`] | one recipient's MEDIA queue, bounded in size and age, in which each video waits separately |
 //! | [`drops`] | why a frame waits or is dropped |
 //! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |

@@ -307,7 +307,7 @@ pub enum QueueLimit {
 }
 
 impl QueueLimit {
-    /// The piece of video that a well-formed `frame`, without its WebSocket header, is to a queue with this limit.
+    /// The piece of video in a well-formed `frame` without its WebSocket header, if a queue with this limit reads the mark.
     #[inline]
     pub fn video_in(self, frame: &[u8]) -> Option<VideoPiece> {
         match self {
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_for_video_regains_its_room_however_frames_leave() {
+    fn a_queue_for_video_regains_its_capacity_however_frames_leave() {
         let ways: [fn(&mut MediaQueue); 3] = [
             |queue| _ = queue.advance(usize::MAX),
             |queue| _ = queue.expire(MonoTime::from_ms(QUEUE_AGE_MS_MAX + 1)),

@@ -106,7 +106,7 @@ struct Ping {
 /// milliseconds.
 ///
 /// Before each write, the sender calls [`Self::advance`], sends a ping if [`Self::wants_ping`], and then writes what
-/// [`Self::budget`] lets it.
+/// [`Self::budget`] allows.
 #[derive(Debug, Default)]
 pub struct Unconfirmed {
     state: State,

@@ -6,7 +6,7 @@
 //! | [`accept`] | for stream sockets: whether a connection is admitted, and its handshake |
 //! | [`framing`] | how a byte stream is cut into messages |
 //! | [`multiplexer`] | for a front end that does its own I/O: connections that share its sockets |
-//! | [`forwarder`] | for the front end that reaches other nodes: forwarded connections and calls |
+//! | [`forwarder`] | for the front end that reaches other nodes: forwarded connections and RPCs |
 //!
 //! | Implementation | Contents |
 //! | --- | --- |

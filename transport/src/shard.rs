@@ -12,7 +12,7 @@
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
 //! | [`causes`] | reporting why a connection ends or is refused something |
 //! | [`sockets`], [`channels`] | what carries a connection's bytes; the events and output of multiplexers |
-//! | [`cluster`], [`forward`] | a node's views and lease; connections and calls that cross to other nodes |
+//! | [`cluster`], [`forward`] | a node's views and lease; connections and RPCs that cross to other nodes |
 //! | [`shared`], [`mailbox`], [`offload`], [`stop`] | what all shards share; messages from other threads; the pool for heavy work; shutdown |
 
 pub(crate) mod accept;

@@ -244,7 +244,7 @@ mod tests {
         Drops::of(Reason::SkippedGroup, frames)
     }
 
-    /// A queue of the lab in which these frames have waited since the time 0.
+    /// A queue with `QueueLimit::Lab` in which these frames have waited since time 0.
     fn lab(frames: impl IntoIterator<Item = Bytes>) -> MediaQueue {
         let mut queue = MediaQueue::new(QueueLimit::Lab);
         for frame in frames {

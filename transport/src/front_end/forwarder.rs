@@ -134,8 +134,8 @@ pub(crate) enum PeerEvent {
     Replied(RequestId, Result<Bytes, RpcError>),
 }
 
-/// The part of a shard that forwards client connections to other nodes, and exchanges requests and replies (calls) with
-/// them. No method blocks.
+/// The part of a shard that forwards client connections to other nodes, and exchanges RPCs with them.
+/// No method blocks.
 pub(crate) trait Forwarder: Send {
     /// Takes over a connection, which the loop has paused. The forwarder resumes it.
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding);
@@ -156,8 +156,8 @@ pub(crate) trait Forwarder: Send {
     /// See [`rpc`](drover_engine::core::effects::ClusterEffects::rpc).
     fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes);
 
-    /// Answers another node's call, as [`reply`](drover_engine::core::effects::ClusterEffects::reply) does. `None` declines the call: no protocol has seen it, so
-    /// the caller may try elsewhere.
+    /// Answers another node's RPC, as [`reply`](drover_engine::core::effects::ClusterEffects::reply) does. `None` declines
+    /// the RPC: no protocol has seen it, so the caller may try elsewhere.
     fn reply(&mut self, caller: Caller, reply: Option<Bytes>);
 
     /// Handles what was sent with [`Shards::post_to_forwarder`].

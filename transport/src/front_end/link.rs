@@ -2,7 +2,7 @@
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
 //! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. It carries
-//! its shards' forwarded connections and their calls (requests to another node that get one reply). A shard exchanges at
+//! its shards' forwarded connections and their RPCs (requests to another node that get one reply). A shard exchanges at
 //! most one batch per turn with each link thread.
 //!
 //! The node that accepts a client keeps the socket and its encryption. The realm's owner makes every decision, and nothing
@@ -15,16 +15,16 @@
 //! | `batch` | shard | when a busy node sends what it forwards |
 //! | `accepting`, `owning` | shard | a forwarded connection on the node that has its socket; on the node that serves it |
 //! | `sockets`, `threads` | link | which thread gets a packet; starting and stopping the threads |
-//! | `network`, `streams`, `calls` | link | dialling and accepting links; their streams; calls between shards |
+//! | `network`, `streams`, `rpcs` | link | dialling and accepting links; their streams; RPCs between shards |
 
 mod accepting;
 mod batch;
-mod calls;
 mod keys;
 mod network;
 mod owning;
 mod pipe;
 mod record;
+mod rpcs;
 mod sockets;
 mod state;
 mod streams;
@@ -54,7 +54,7 @@ use tokio::sync::oneshot;
 #[doc(hidden)]
 pub use record::fuzzing;
 
-/// The largest request or reply of a call between nodes.
+/// The largest request or reply of an RPC between nodes.
 pub const CALL_BYTES_MAX: usize = 16 << 20;
 
 /// A node's links to the other nodes. Clones share them.
@@ -80,13 +80,13 @@ pub struct LinkMetrics {
     pub forwarded: u64,
     /// Forwarded connections that no node took, or whose serving node went away.
     pub stranded: u64,
-    /// Calls (requests to a node) that this node made.
+    /// RPCs that this node made.
     pub calls: u64,
-    /// Calls to a node that got no reply.
+    /// RPCs that got no reply.
     pub calls_failed: u64,
-    /// Bytes sent over the links, for forwarded connections and for calls between nodes.
+    /// Bytes sent over the links, for forwarded connections and for RPCs between nodes.
     pub bytes_out: u64,
-    /// Bytes received over the links, for forwarded connections and for calls between nodes.
+    /// Bytes received over the links, for forwarded connections and for RPCs between nodes.
     pub bytes_in: u64,
 }
 
@@ -119,7 +119,7 @@ impl Link {
         self.0.view.borrow().clone()
     }
 
-    /// Answers [`Link::call`] with `handler`, which runs on `runtime`. Until then, calls to this node are not delivered.
+    /// Answers [`Link::call`] with `handler`, which runs on `runtime`. Until then, RPCs to this node are not delivered.
     pub fn serve<F>(
         &self,
         runtime: tokio::runtime::Handle,
@@ -138,7 +138,7 @@ impl Link {
     /// works. The future needs no particular executor, and dropping it does not stop the handler.
     ///
     /// # Errors
-    /// [`RpcError::NotDelivered`] if no such node took the call within a second, or the request exceeds
+    /// [`RpcError::NotDelivered`] if no such node took the request within a second, or the request exceeds
     /// [`CALL_BYTES_MAX`]. [`RpcError::Unknown`] if the link broke, the handler panicked, or its reply exceeds that size.
     pub async fn call(&self, to: Destination, request: Bytes) -> Result<Bytes, RpcError> {
         self.request(to, request)?.await.unwrap_or(Err(RpcError::Unknown))
@@ -153,7 +153,7 @@ impl Link {
         reply.unwrap_or(Err(RpcError::Unknown))
     }
 
-    /// Hands a request for a node to the first link thread, which makes all such calls. Returns the receiver of the
+    /// Hands a request for a node to the first link thread, which makes all such RPCs. Returns the receiver of the
     /// outcome.
     fn request(
         &self,
@@ -188,8 +188,8 @@ impl Link {
             connections_in: get(&counters.connections_in),
             forwarded: get(&counters.forwarded),
             stranded: get(&counters.orphaned),
-            calls: get(&counters.calls),
-            calls_failed: get(&counters.calls_failed),
+            calls: get(&counters.rpcs),
+            calls_failed: get(&counters.rpcs_failed),
             bytes_out: counters.bytes_out.sum(),
             bytes_in: counters.bytes_in.sum(),
         }

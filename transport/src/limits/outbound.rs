@@ -51,7 +51,7 @@ pub(crate) struct OutboundUsage {
     /// The bytes reserved for a store read in flight.
     reserved: u32,
     /// Whether the connection has more queued than its equal share of the limit, and so accepts no new messages. This
-    /// changes only at a flush, so that outbox room that was reported to a protocol does not vanish.
+    /// changes only at a flush, so that outbox capacity that was reported to a protocol does not vanish.
     pub(crate) throttled: bool,
     /// The usage of the connection's workspace, which includes the connection's own.
     tenant: Option<Arc<TenantUsage>>,

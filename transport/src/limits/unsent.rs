@@ -233,7 +233,7 @@ impl UnsentLimit {
     }
 
     /// Notes whether the outbox's durable (non-MEDIA) messages are stalled: some are queued, and they have freed no
-    /// room since [`Self::before_write`].
+    /// capacity since [`Self::before_write`].
     pub(crate) fn after_write(&mut self, outbox: &Outbox, now: MonoTime) {
         let capacity = outbox.capacity();
         if capacity == Capacity::ALL

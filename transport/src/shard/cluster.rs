@@ -35,7 +35,7 @@ pub(crate) enum ClusterEvent {
     Calls(Arc<Answers>),
     /// A message for the shard's forwarder, which carries connections and requests to other nodes.
     Forwarder(Box<dyn Any + Send>),
-    /// A protocol has sent a request to another node, but this node has no links. The request with this request id fails.
+    /// A protocol has made an RPC, but this node has no links, so the RPC fails.
     Unreachable(RequestId),
 }
 

@@ -184,7 +184,7 @@ impl Shard {
                 self.flood(conn, fx);
             }
             _ => {
-                // Echoes the message. Asking for the room makes the transport flush an outbox that is over half full.
+                // Echoes the message. Asking for the capacity makes the transport flush an outbox that is over half full.
                 fx.capacity(conn);
                 fx.send(conn, framed(&message));
             }

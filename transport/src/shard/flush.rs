@@ -162,7 +162,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// After a flush, queues the notices that the engine or the forwarder waits for, and lets a closing connection
-    /// linger once its output is written. Room in the outbox is reported only with `moved`, which is `true` both if
+    /// linger once its output is written. Free capacity is reported only with `moved`, which is `true` both if
     /// bytes were written and if no output is left.
     pub(crate) fn flushed(&mut self, id: ConnId, moved: bool) {
         let Some(conn) = self.conns.get_mut(id) else {

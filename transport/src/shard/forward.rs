@@ -1,5 +1,5 @@
 //! Connects the shard loop to other nodes. A forwarded connection's events go to the [`Forwarder`] instead of its
-//! protocol, and *calls* (requests from a protocol on one node to another node) pass in both directions.
+//! protocol, and RPCs (requests from a protocol on one node to another node) pass in both directions.
 //!
 //! A node has two roles. It forwards its own clients to the nodes that own their realms. It also serves connections
 //! that *join* from other nodes, if it owns their slot and is not stopping. A connection that cannot be forwarded, or
@@ -271,7 +271,7 @@ impl<D: Driver> Clients for ShardIo<D> {
         }
 
         let multiplexer = self.sockets.of(channel);
-        // Asking for the room makes the multiplexer write first if the stream's queue is over half full.
+        // Asking for the capacity makes the multiplexer write first if the stream's queue is over half full.
         multiplexer.capacity_on(channel.id, stream);
         let is_sent = multiplexer.send_on(channel.id, stream, class, out.clone(), &mut conn.outbox);
         if is_sent {

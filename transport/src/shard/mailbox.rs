@@ -38,7 +38,7 @@ pub(crate) enum ShardEvent {
     Stored(RequestId, Answer),
     /// An invite code was hashed and compared; `true` if it matches.
     Offloaded(RequestId, bool),
-    /// Engine message from another shard or from the operator API.
+    /// A message for the engine from another shard or from the operator API.
     Posted(EngineMessage),
     /// A connection that migrates from another shard.
     MigratingConn(Box<MigratingConn>),

@@ -2,7 +2,7 @@
 //! in a queue, in which tenants take turns, and a turn writes only about [`TURN_BYTES`] for all of them together.
 //!
 //! The engine must not take a connection that waits here for a slow reader. So its output is written at once when the
-//! engine asks for its capacity, or sends something that does not fit.
+//! engine asks for its outbox's capacity, or sends something that does not fit.
 
 use super::connection::Conn;
 use super::schedule::Tenant;

@@ -168,7 +168,7 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Returns how much the connection has used of its budget of input in `turn`. The counts are reset if that is a
+    /// Returns how much the connection has used of its input budget in `turn`. The counts are reset if that is a
     /// new turn.
     pub(crate) fn usage_in(&mut self, turn: u64) -> InputUsage {
         if mem::replace(&mut self.turn, turn) != turn {

@@ -83,13 +83,13 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) io: ShardIo<D>,
     /// What the shard knows of its cluster. `None` unless the store is shared.
     pub(crate) cluster: Option<Box<ClusterState>>,
-    /// Carries connections and calls to other nodes. `None` unless this node has links.
+    /// Carries connections and RPCs to other nodes. `None` unless this node has links.
     pub(crate) forwarder: Option<Box<dyn Forwarder>>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) stop: Arc<Stop>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) schedule: Schedule,
-    /// The frames and bytes that the connection being served has used of its budget of input in this turn.
+    /// The frames and bytes that the connection being served has used of its input budget in this turn.
     pub(crate) used: InputUsage,
     /// When that connection's share ends, if it is a slow one. Its full share could take many milliseconds.
     pub(crate) share_deadline: Option<Instant>,

@@ -1,5 +1,5 @@
 //! The accepting node's side of forwarding: a shard's clients whose connections another node (the owner) serves, and
-//! the shard's calls to other nodes. The socket, TLS, framing and keep-alive stay on this node.
+//! the shard's RPCs to other nodes. The socket, TLS, framing and keep-alive stay on this node.
 
 use super::CALL_BYTES_MAX;
 use super::batch::Batch;
@@ -261,12 +261,12 @@ pub(super) struct Accepting {
     batch: Arc<Batch>,
     /// When the shard must call `transmit` again to send the held batch. See [`Forwarder::due`].
     due: Option<Instant>,
-    /// The incoming calls that a protocol has yet to answer. Each has the writer of the stream for its reply, and the
+    /// The incoming RPCs that a protocol has yet to answer. Each has the writer of the stream for its reply, and the
     /// id that the calling node gave it.
     callers: HashMap<Caller, (Writer, u64)>,
-    /// The number of calls that have arrived, which makes each [`Caller`] unique.
+    /// The number of RPCs that have arrived, which makes each [`Caller`] unique.
     last_caller_id: u64,
-    /// How many batches of notices, and how many calls, have arrived from other nodes since the last
+    /// How many batches of notices, and how many RPCs, have arrived from other nodes since the last
     /// [`Forwarder::take_work`].
     work: u64,
 }
@@ -502,7 +502,7 @@ impl Forwarder for Accepting {
 
     fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
         self.messages += 1;
-        self.commands.push(Command::Call {
+        self.commands.push(Command::Rpc {
             thread: self.state.thread_of(self.shard),
             shard: self.shard,
             request_id,
@@ -517,7 +517,7 @@ impl Forwarder for Accepting {
         };
 
         let record = match &reply {
-            // The reply is too large to send. Drop it, and let the call time out on the calling node.
+            // The reply is too large to send. Drop it, and let the RPC time out on the calling node.
             Some(body) if body.len() > CALL_BYTES_MAX => return,
             Some(body) => Record::Reply { id, body },
             None => Record::Declined {

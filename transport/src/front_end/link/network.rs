@@ -1,11 +1,11 @@
 //! A link thread. It carries out the shards' commands, keeps a link to every member of the cluster, and serves some of
 //! the links that the other members dial.
 
-use super::calls::{Calls, Outcome, thread_of_call};
 use super::keys::{HANDSHAKES_MAX, STREAMS_AT_FIRST};
 use super::owning::GuestNotice;
 use super::pipe::{Datagrams, INDEX_BYTES};
 use super::record::{Record, Target};
+use super::rpcs::{Outcome, Rpcs, thread_of_rpc};
 use super::sockets::ThreadEndpoints;
 use super::state::{Command, Notice, Peer, RETRY_PAUSE, State, count, lock};
 use super::streams::{self, Reader};
@@ -61,8 +61,8 @@ pub(super) struct Network {
     /// The notices that have not been posted yet, by shard.
     notices: Mutex<BTreeMap<usize, Notices>>,
     has_notices: Notify,
-    calls: Mutex<Calls>,
-    has_calls: Notify,
+    rpcs: Mutex<Rpcs>,
+    has_rpcs: Notify,
 }
 
 /// The notices for one shard's forwarder and multiplexer.
@@ -101,8 +101,8 @@ impl Network {
             own_endpoints,
             notices: Mutex::default(),
             has_notices: Notify::new(),
-            calls: Mutex::new(Calls::of_thread(thread)),
-            has_calls: Notify::new(),
+            rpcs: Mutex::new(Rpcs::of_thread(thread)),
+            has_rpcs: Notify::new(),
         })
     }
 
@@ -118,7 +118,7 @@ impl Network {
         let notices = self.clone().post_notices(shards, multiplexer);
         runtime.spawn(needed_task("link-notices", notices));
         runtime.spawn(needed_task("link-views", self.clone().follow_views()));
-        runtime.spawn(needed_task("link-calls", self.clone().retry_calls()));
+        runtime.spawn(needed_task("link-calls", self.clone().retry_rpcs()));
 
         if self.thread == 0 {
             let accept = Self::accept_links(self.endpoint.clone(), threads.to_vec(), HANDSHAKES_MAX);
@@ -161,19 +161,19 @@ impl Network {
                         }
                     }
                     // A shard's request to another node, which keeps its order among that shard's requests.
-                    Command::Call {
+                    Command::Rpc {
                         shard,
                         request_id,
                         to,
                         request,
                         ..
                     } => {
-                        self.with_calls(|calls| calls.start(&self.state, shard, request_id, to, request));
-                        self.has_calls.notify_one();
+                        self.with_rpcs(|rpcs| rpcs.start(&self.state, shard, request_id, to, request));
+                        self.has_rpcs.notify_one();
                     }
                     Command::Answered { id, reply, .. } => self.take_answer(id, reply),
                     Command::LinkLost { peer, .. } => {
-                        self.with_calls(|calls| calls.link_lost(&self.state, &peer))
+                        self.with_rpcs(|rpcs| rpcs.link_lost(&self.state, &peer))
                     }
                     // A request made with `Link::call`, which gets a stream of its own.
                     Command::Request { to, request, done } => {
@@ -227,18 +227,18 @@ impl Network {
         }
     }
 
-    /// Runs `work` on the open calls to other nodes. Then passes the outcome of each call that has ended to its shard.
-    fn with_calls<R>(&self, work: impl FnOnce(&mut Calls) -> R) -> R {
-        let mut calls = lock(&self.calls);
-        let result = work(&mut calls);
+    /// Runs `work` on the open RPCs to other nodes. Then passes the outcome of each RPC that has ended to its shard.
+    fn with_rpcs<R>(&self, work: impl FnOnce(&mut Rpcs) -> R) -> R {
+        let mut rpcs = lock(&self.rpcs);
+        let result = work(&mut rpcs);
         for Outcome {
             shard,
             request_id,
             reply,
-        } in calls.outcomes.drain(..)
+        } in rpcs.outcomes.drain(..)
         {
             if reply.is_err() {
-                count(&self.state.counters.calls_failed, 1);
+                count(&self.state.counters.rpcs_failed, 1);
             }
             self.notify(shard, |notices| {
                 notices.accepting.push(Notice::Replied(request_id, reply))
@@ -247,23 +247,23 @@ impl Network {
         result
     }
 
-    /// Gives a call's answer to the thread that has made the call.
+    /// Gives an RPC's answer to the thread that has made it.
     fn take_answer(&self, id: u64, reply: Option<Bytes>) {
-        let thread = thread_of_call(id);
+        let thread = thread_of_rpc(id);
         if thread == self.thread {
-            self.with_calls(|calls| calls.answered(&self.state, id, reply));
+            self.with_rpcs(|rpcs| rpcs.answered(&self.state, id, reply));
         } else if thread < self.state.threads() {
             self.state
                 .submit(&mut vec![Command::Answered { thread, id, reply }]);
         }
     }
 
-    async fn retry_calls(self: Arc<Self>) {
+    async fn retry_rpcs(self: Arc<Self>) {
         loop {
-            self.has_calls.notified().await;
-            while !self.with_calls(|calls| calls.is_empty()) {
+            self.has_rpcs.notified().await;
+            while !self.with_rpcs(|rpcs| rpcs.is_empty()) {
                 sleep(RETRY_PAUSE).await;
-                self.with_calls(|calls| calls.tick(&self.state));
+                self.with_rpcs(|rpcs| rpcs.tick(&self.state));
             }
         }
     }
@@ -282,7 +282,7 @@ impl Network {
                     } else if self.thread == 0 {
                         self.own_address()?
                     } else {
-                        // A node dials itself because a call may be addressed to it. That is rare, so one link is enough.
+                        // A node dials itself because an RPC may be addressed to it. That is rare, so one link is enough.
                         return None;
                     };
                     Some((view.me, member.id, address))
@@ -402,7 +402,7 @@ impl Network {
         }
     }
 
-    /// Makes a link that this node has dialled available for forwarding and for requests (calls) to `node`, and handles
+    /// Makes a link that this node has dialled available for forwarding and for RPCs to `node`, and handles
     /// its replies and datagrams until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
         let (peer, outgoing) = new_peer(connection);
@@ -429,7 +429,7 @@ impl Network {
             }
         };
 
-        // Replies are polled first, since the end of any branch fails the calls that are still unanswered. `Accepting`
+        // Replies are polled first, since the end of any branch fails the RPCs that are still unanswered. `Accepting`
         // refers to clients: a node forwards the clients that it has accepted over the links that it has dialled.
         tokio::select! {
             biased;
@@ -532,16 +532,16 @@ impl Network {
             biased;
             code = objected => code,
             () = streams::read_datagrams(self, &peer, streams::Side::Owning) => None,
-            () = self.read_calls(&peer, reader) => None,
+            () = self.read_rpcs(&peer, reader) => None,
             () = self.accept_streams(&peer) => None,
             () = streams::write(&self.state, send, outgoing, ignore_bytes_taken) => None,
         }
     }
 
-    /// Passes the calls on a link's first stream to their shards.
-    async fn read_calls(&self, peer: &Peer, mut reader: Reader) {
+    /// Passes the RPCs on a link's first stream to their shards.
+    async fn read_rpcs(&self, peer: &Peer, mut reader: Reader) {
         while let Some(bytes) = reader.record().await
-            && let Ok(Record::Call {
+            && let Ok(Record::Rpc {
                 id,
                 target,
                 protocol,
@@ -549,14 +549,14 @@ impl Network {
             }) = Record::decode(&bytes)
         {
             self.state.counters.bytes_in.add(bytes.len());
-            let called = Notice::RpcReceived {
+            let received = Notice::RpcReceived {
                 id,
                 slot: target.slot,
                 protocol,
                 request: bytes.slice_ref(body),
                 writer: peer.control.clone(),
             };
-            self.notify(self.shard_of(target), |notices| notices.accepting.push(called));
+            self.notify(self.shard_of(target), |notices| notices.accepting.push(received));
         }
     }
 
@@ -611,7 +611,7 @@ fn new_peer(connection: &Connection) -> (Arc<Peer>, UnboundedReceiver<Bytes>) {
 }
 
 /// A guard that removes a dialled link from the working links when its task ends or is aborted. It also closes the
-/// link, which ends its streams and calls.
+/// link, which ends its streams and RPCs.
 struct Linked<'a> {
     network: &'a Network,
     peer: &'a Arc<Peer>,
@@ -626,7 +626,7 @@ impl Drop for Linked<'_> {
             self.peer.connection.close(CLOSED.into(), b"");
         }
 
-        self.network.with_calls(|calls| calls.link_lost(state, self.peer));
+        self.network.with_rpcs(|rpcs| rpcs.link_lost(state, self.peer));
         if self.network.thread == 0 {
             let lost = |thread| Command::LinkLost {
                 thread,

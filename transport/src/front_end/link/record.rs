@@ -2,7 +2,7 @@
 //! order, numbers big-endian, a byte string last and without a length. A datagram is the index of a stream as a `u64`, and
 //! one record of that stream.
 //!
-//! A *call* is a request to another node that gets one reply. A forwarded connection runs between the *accepting node*,
+//! An RPC is a request to another node that gets one reply. A forwarded connection runs between the *accepting node*,
 //! which has the client's socket, and the *owner*, which serves the client's realm.
 //!
 //! [`ALPN`] names this encoding. A release that changes it adds a name, and keeps speaking the previous one.
@@ -229,7 +229,7 @@ macro_rules! records {
 
 records! {
     // Records that begin a QUIC stream or carry a request to another node, and the answers to them.
-    /// Begins the link's first stream, which then carries calls between shards. `version` is that of the dialler's map.
+    /// Begins the link's first stream, which then carries RPCs between shards. `version` is that of the dialler's map.
     1 Hello { from: NodeId, to: NodeId, version: u64 },
     /// Begins a forwarded connection. `window` is the initial flow-control limit on the bytes that the owner may send
     /// to the client, until a [`Record::Window`] changes it.
@@ -238,10 +238,10 @@ records! {
     /// [`Record::Reply`] carries the id 0.
     3 Request { target: Target, body: &'a [u8] },
     4 Accepted,
-    /// Refuses the `Call` with this `id`, or, if `id` is 0, the `Open` or `Request` that began the stream. Nothing was
+    /// Refuses the `Rpc` with this `id`, or, if `id` is 0, the `Open` or `Request` that began the stream. Nothing was
     /// acted on, so it may be sent again. `version` is that of the refusing node's cluster map.
     5 Declined { id: u64, version: u64 },
-    6 Call { id: u64, target: Target, protocol: Protocol, body: &'a [u8] },
+    6 Rpc { id: u64, target: Target, protocol: Protocol, body: &'a [u8] },
     7 Reply { id: u64, body: &'a [u8] },
 
     // `Window` and `Failed` belong to a forwarded connection, and both the accepting node and the owner send them.
@@ -389,7 +389,7 @@ pub mod fuzzing {
             Record::Request { target, body },
             Record::Accepted,
             Record::Declined { id, version },
-            Record::Call { id, target, protocol, body },
+            Record::Rpc { id, target, protocol, body },
             Record::Reply { id, body },
             Record::Window { limit: 9 },
             Record::Failed { failure: Failure::Protocol },

@@ -1,6 +1,6 @@
 //! The state that the shards, the link threads and the holders of a `Link` share, and the messages between them.
 //!
-//! A *call* is a request to another node that gets one reply. The *map* is the cluster map, which assigns slots to
+//! An RPC is a request to another node that gets one reply. The *map* is the cluster map, which assigns slots to
 //! nodes.
 
 use super::pipe::{Datagrams, Inbox};
@@ -65,14 +65,14 @@ pub(super) enum Command {
         datagram: Vec<u8>,
     },
     /// Sends a shard's request to another node. The reply goes back to the local shard with the index `shard`.
-    Call {
+    Rpc {
         thread: usize,
         shard: usize,
         request_id: RequestId,
         to: Destination,
         request: Bytes,
     },
-    /// Passes on the answer to a call that `thread` has sent over the first thread's link.
+    /// Passes on the answer to an RPC that `thread` has sent over the first thread's link.
     Answered {
         thread: usize,
         id: u64,
@@ -93,12 +93,12 @@ pub(super) enum Command {
 }
 
 impl Command {
-    /// The index of the thread that carries out the command: the one that has its stream or call, or else the first.
+    /// The index of the thread that carries out the command: the one that has its stream or RPC, or else the first.
     fn thread(&self) -> usize {
         match self {
             Self::Forward { inbox, .. } | Self::Datagram { inbox, .. } => inbox.thread,
             Self::Write { thread, .. }
-            | Self::Call { thread, .. }
+            | Self::Rpc { thread, .. }
             | Self::Answered { thread, .. }
             | Self::LinkLost { thread, .. } => *thread,
             Self::Request { .. } | Self::Stop => 0,
@@ -129,8 +129,8 @@ pub(super) struct Counters {
     pub(super) connections_in: AtomicU64,
     pub(super) forwarded: AtomicU64,
     pub(super) orphaned: AtomicU64,
-    pub(super) calls: AtomicU64,
-    pub(super) calls_failed: AtomicU64,
+    pub(super) rpcs: AtomicU64,
+    pub(super) rpcs_failed: AtomicU64,
     pub(super) bytes_out: ByteCounter,
     pub(super) bytes_in: ByteCounter,
 }
@@ -188,13 +188,13 @@ pub(super) struct State {
     /// The senders of the other threads' commands. Their number is known only once the listener is bound.
     further_commands: OnceLock<Vec<UnboundedSender<Vec<Command>>>>,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that this node has dialled. Every call reads them, so they have no lock.
+    /// The working links that this node has dialled. Every RPC reads them, so they have no lock.
     ///
     /// One link leads to this node itself. The node may become a slot's owner while it retries a request or a forwarded
     /// connection for that slot, and with this link the retry needs no special case.
     pub(super) peers: ArcSwap<DialledLinks>,
-    /// The size of all threads' unanswered calls, by protocol number.
-    pub(super) call_bytes: [AtomicUsize; 1 << u8::BITS],
+    /// The size of all threads' unanswered RPCs, by protocol number.
+    pub(super) rpc_bytes: [AtomicUsize; 1 << u8::BITS],
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
     pub(super) counters: Counters,
@@ -215,7 +215,7 @@ impl State {
             further_commands: OnceLock::new(),
             view: watch::Sender::new(None),
             peers: ArcSwap::default(),
-            call_bytes: std::array::from_fn(|_| AtomicUsize::new(0)),
+            rpc_bytes: std::array::from_fn(|_| AtomicUsize::new(0)),
             membership: Mutex::default(),
             handler: Mutex::default(),
             counters: Counters::default(),

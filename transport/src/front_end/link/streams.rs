@@ -1,5 +1,5 @@
 //! The tasks that serve a link's QUIC streams on a link thread. Each forwarded connection has a stream of its own, and
-//! so has each call made with `Link::call`.
+//! so has each RPC made with `Link::call`.
 
 use super::CALL_BYTES_MAX;
 use super::network::Network;
@@ -276,7 +276,7 @@ pub(super) async fn forward(
     Side::Accepting.notify_shard(&network, &inbox, shard_to_notify);
 }
 
-/// Makes a call for `Link::call` on a stream of its own, and sends the outcome to `done`. Gives up if the caller stops
+/// Makes an RPC for `Link::call` on a stream of its own, and sends the outcome to `done`. Gives up if the caller stops
 /// waiting.
 pub(super) async fn request(
     network: Arc<Network>,
@@ -285,7 +285,7 @@ pub(super) async fn request(
     mut done: oneshot::Sender<Result<Bytes, RpcError>>,
 ) {
     let state = &network.state;
-    let call = async {
+    let rpc = async {
         if body.len() > CALL_BYTES_MAX {
             return Err(RpcError::NotDelivered);
         }
@@ -297,13 +297,13 @@ pub(super) async fn request(
         }
     };
 
-    count(&state.counters.calls, 1);
+    count(&state.counters.rpcs, 1);
     let reply = tokio::select! {
-        reply = call => reply,
+        reply = rpc => reply,
         () = done.closed() => return,
     };
     if reply.is_err() {
-        count(&state.counters.calls_failed, 1);
+        count(&state.counters.rpcs_failed, 1);
     }
     let _ = done.send(reply);
 }

@@ -1,8 +1,8 @@
 //! The UDP sends that a port collects in a turn, so that the driver can submit them together.
 //!
-//! The [scheduler](super::scheduler) hands quinn-proto about one packet at a time, so the pieces of a video's picture come out as
-//! separate transmits. A send costs the kernel far more than a packet does. The batch therefore joins a connection's
-//! consecutive packets into one send with segmentation offload (GSO), and quinn-proto never has to hold more.
+//! The [scheduler](super::scheduler) hands quinn-proto about one packet at a time, so the pieces of a video's
+//! picture come out as separate transmits. A send costs the kernel far more than a packet does. The batch therefore joins
+//! a connection's consecutive packets into one send with segmentation offload (GSO), and quinn-proto never has to hold more.
 
 use quinn_proto::Transmit;
 use std::mem;

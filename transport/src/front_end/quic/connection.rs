@@ -378,8 +378,8 @@ impl QuicConnection {
         Some(transmit)
     }
 
-    /// Called after sending. Returns whether streams may write again after the `SendScheduler`, which keeps queues short for
-    /// media, has held them back. If so, [`Self::poll`] must be called, which reports [`Input::Writable`].
+    /// Called after sending. Returns whether streams may write again after the `SendScheduler` has held them back to keep
+    /// queues short for media. If so, [`Self::poll`] must be called, which reports [`Input::Writable`].
     pub(super) fn has_made_room(&mut self) -> bool {
         let Some(scheduler) = &mut self.output.scheduler else {
             return false;

@@ -342,14 +342,14 @@ impl Output {
         (bytes, shed)
     }
 
-    /// Lets video and stored messages [share the path](MediaQueue::share_path) after a write. Returns whether that has released
-    /// a video which now has the path to itself.
+    /// Lets video and stored messages [share the path](MediaQueue::share_path) after a write. Returns whether that has
+    /// released a video which now has the path to itself.
     fn share_path(&mut self, outbox: &mut Outbox, written_bytes: usize) -> bool {
         let Some(scheduler) = &self.scheduler else {
             return false;
         };
-        // A stream that waits for its reader, and not for the scheduler, must not hold video back. The reserve that stored messages
-        // have beyond video's budget is too small to count.
+        // A stream that waits for its reader, and not for the scheduler, must not hold video back. The reserve that
+        // stored messages have beyond video's budget is too small to count.
         let has_stored_chunk = self.media.is_some() && !self.control.unsent.is_empty();
         let does_control_wait =
             (outbox.has_durable() || has_stored_chunk) && scheduler.budget(Class::Control).video_bytes == 0;

@@ -179,7 +179,8 @@ impl SendScheduler {
         self.is_blocked || self.silence.is_silent() || self.limit.unconfirmed.is_holding()
     }
 
-    /// Why the scheduler [is shut](Self::is_shut), if it is. `is_capped` says whether the cap for slow paths applies.
+    /// Why the scheduler [holds output back](Self::is_shut), if it does. `is_capped` says whether the cap for slow
+    /// paths applies.
     fn wait(&self, is_capped: bool) -> Option<Reason> {
         if self.silence.is_silent() {
             Some(Reason::Outage)

@@ -41,7 +41,7 @@ fn framed(payload: impl Into<Bytes>) -> Outbound {
     }
 }
 
-/// Engine message from the test.
+/// A message from the test to the engine.
 pub(crate) enum Order {
     ResumeAll,
     /// What [`Rules::is_settled`] answers from now on.
@@ -64,7 +64,7 @@ pub(crate) struct Script {
     log: Sender<String>,
     placement: Placement,
     sessions: Connections<Session>,
-    calls: PendingRequests<(ConnId, usize)>,
+    rpcs: PendingRequests<(ConnId, usize)>,
     is_settled: bool,
 }
 
@@ -76,7 +76,7 @@ impl Script {
             log,
             placement: Placement::default(),
             sessions: Connections::default(),
-            calls: PendingRequests::new(PROTOCOL),
+            rpcs: PendingRequests::new(PROTOCOL),
             is_settled: true,
         }
     }
@@ -194,11 +194,11 @@ impl Rules for Script {
             }
             "calls" => {
                 for number in 0..n[1] {
-                    let request_id = self.calls.issue((conn, number));
+                    let request_id = self.rpcs.issue((conn, number));
                     fx.rpc(request_id, slot(n[0]), number.to_string().into());
                 }
             }
-            "unanswered" => fx.rpc(self.calls.issue((conn, 0)), slot(n[0]), Bytes::new()),
+            "unanswered" => fx.rpc(self.rpcs.issue((conn, 0)), slot(n[0]), Bytes::new()),
             "limit" => fx.message_limit(conn, n[0]),
             "ping" => fx.ping(conn),
             "pause" => {
@@ -320,7 +320,7 @@ impl Rules for Script {
         reply: Result<Bytes, RpcError>,
         fx: &mut dyn Effects,
     ) {
-        let (conn, number) = self.calls.redeem(request_id).expect("one outcome");
+        let (conn, number) = self.rpcs.redeem(request_id).expect("one outcome");
         let reply = reply.map_or_else(
             |error| format!("{error:?}"),
             |name| String::from_utf8_lossy(&name).into(),

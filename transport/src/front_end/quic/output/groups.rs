@@ -26,8 +26,8 @@ pub(super) struct Group {
     pub(super) sender: Sender,
     queue: StreamQueue,
 
-    /// Each chunk with a `TrafficClass::Essential` message, which the peer could not fetch again, holds a clone of this until
-    /// the peer has acknowledged it. The stream is not restarted while such a clone exists.
+    /// Each chunk with a `TrafficClass::Essential` message, which the peer could not fetch again, holds a clone of
+    /// this until the peer has acknowledged it. The stream is not restarted while such a clone exists.
     unacked_essentials: Fence,
     /// Holds back the group's stream while earlier messages of the group are on the control stream.
     unacked_on_control: Fence,

@@ -173,7 +173,7 @@ impl Budgets {
         }
     }
 
-    /// Notes that streams which waited for something else than their budget may write again.
+    /// Notes that streams which waited for something other than their budget may write again.
     pub(super) fn note_renewed(&mut self) {
         self.is_renewed = true;
     }

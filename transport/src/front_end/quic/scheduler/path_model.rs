@@ -225,7 +225,7 @@ impl PathModel {
         bytes.ceil() as usize
     }
 
-    /// After this time there is a budget, unless an acknowledgement changes that first.
+    /// After this time the budget is above 0, unless an acknowledgement changes that first.
     pub(super) fn resumes_at(&self) -> Instant {
         self.origin + Duration::from_secs_f64(self.opens_at().max(0.0))
     }

@@ -1,4 +1,4 @@
-//! Calls between shards, and those of the program.
+//! RPCs between shards, and those of the program.
 
 use crate::cluster::nodes::{Node, TIMEOUT, form, map, pair};
 use crate::cluster::script::slot;
@@ -8,7 +8,7 @@ use drover_storage::cluster::NodeId;
 use drover_transport::link::CALL_BYTES_MAX;
 
 #[test]
-fn calls_reach_the_slots_shard_in_order() {
+fn rpcs_reach_the_slots_shard_in_order() {
     let (first, owner) = pair();
     let mut client = first.connect();
     client.send("calls 3 100");
@@ -20,7 +20,7 @@ fn calls_reach_the_slots_shard_in_order() {
 
 /// Only the first thread has a link to its own node, so the owner's other threads have to use that.
 #[test]
-fn all_threads_of_a_large_node_make_calls_over_their_own_link_or_the_first() {
+fn all_threads_of_a_large_node_make_rpcs_over_their_own_link_or_the_first() {
     let (first, owner) = (Node::large(1), Node::large(2));
     form(&[&first, &owner]);
     for node in [&first, &owner].repeat(10) {
@@ -34,7 +34,7 @@ fn all_threads_of_a_large_node_make_calls_over_their_own_link_or_the_first() {
 }
 
 #[test]
-fn the_end_of_the_first_threads_link_ends_the_calls_of_the_others() {
+fn the_end_of_the_first_threads_link_ends_the_rpcs_of_the_others() {
     let (node, other) = (Node::large(1), Node::new(2));
     form(&[&other, &node]);
     let mut clients = Vec::from_iter((0..10).map(|_| node.connect()));
@@ -46,7 +46,7 @@ fn the_end_of_the_first_threads_link_ends_the_calls_of_the_others() {
     // A node that is no member has no links, not even to itself.
     node.follow(&map(2, &[&other], &other));
     for client in &mut clients {
-        // A call's own timeout would give the same answer, but later.
+        // An RPC's own timeout would give the same answer, but later.
         client.0.get_ref().set_read_timeout(Some(TIMEOUT / 2)).unwrap();
         assert_eq!(client.text(), "0 Unknown");
     }
@@ -66,7 +66,7 @@ fn a_stale_map_is_refreshed_and_the_retries_keep_their_order() {
     first.logged("refresh");
     first.follow(&newer);
     assert_eq!(joiner.text(), "on 2.0");
-    // A call that was declined while a later one arrived must fail.
+    // An RPC that was declined while a later one arrived must fail.
     let mut outcomes: Vec<_> = (0..50).map(|_| caller.text()).collect();
     outcomes.retain(|outcome| !outcome.ends_with(" NotDelivered"));
     let arrived: Vec<usize> = outcomes
@@ -115,7 +115,7 @@ fn maps_that_point_at_each_other_cause_no_loop() {
 }
 
 #[test]
-fn a_call_whose_link_ends_has_an_unknown_outcome() {
+fn an_rpc_whose_link_ends_has_an_unknown_outcome() {
     let (first, owner) = pair();
     let mut client = first.connect();
     client.send("unanswered 0");
