@@ -14,7 +14,7 @@
 //! | [`PendingRequests`] | outstanding requests |
 //! | [`Timers`] | deadlines |
 //! | [`Realms`], [`shard_of`] | the realms in memory, and which shard owns a realm |
-//! | [`Placement`], [`Destination`] | which node serves a realm; calls and sessions on their way to another |
+//! | [`Placement`], [`Destination`] | which node serves a realm; RPCs and sessions on their way to another |
 //! | `codec`, `slot_counts`, `lister` | the encoding between nodes; a count for each slot; the schedule of a sweep |
 //! | `index` | the sequence numbers and ids of a stream |
 //! | [`invariant`] | reporting a state that must not occur |

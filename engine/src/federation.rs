@@ -60,18 +60,18 @@ pub const PROTOCOL: Protocol = Protocol(3);
 /// The interval of expiry, compaction and retries after a storage failure.
 const SWEEP_MS: u64 = 1000;
 
-/// The hub's engine message.
+/// The body of the hub's engine messages.
 enum Posted {
     Trust(Arc<Trust>),
     Config(Arc<Config>),
 }
 
-/// Engine message for the hub's shard ([`Config::home`]) that replaces the set of trusted edges and their keys.
+/// A message for the hub's shard ([`Config::home`]) that replaces the set of trusted edges and their keys.
 pub fn trust_update(trust: Arc<Trust>) -> EngineMessage {
     EngineMessage::new(PROTOCOL, Posted::Trust(trust))
 }
 
-/// Engine message for the hub's shard ([`Config::home`]) that replaces the settings. Only the limits on outboxes and submits may
+/// A message for the hub's shard ([`Config::home`]) that replaces the settings. Only the limits on outboxes and submits may
 /// differ from the old settings. [`Config::limits`] must not, because the edges were told those when they connected.
 pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
     EngineMessage::new(PROTOCOL, Posted::Config(config))

@@ -18,7 +18,7 @@ use drover_storage::cluster::SlotSet;
 pub struct Shard {
     /// The state of each protocol, indexed by its number.
     protocols: Vec<Option<Box<dyn Rules>>>,
-    /// The protocol of each connection, indexed by [`ConnId::slot`].
+    /// The protocol of each connection, indexed by [`ConnId::index`].
     speaks: Vec<Protocol>,
     draining: bool,
 }
@@ -226,10 +226,10 @@ impl Shard {
             }
             Event::Posted(engine_message) => self.with(engine_message.protocol(), |r| {
                 match engine_message.into_lock_request() {
-                    // This is not a failure: all other engine message is the protocol's own.
+                    // This is not a failure: every other message is the protocol's own.
                     Err(engine_message) => r.posted(now, engine_message, fx),
-                    // A lock keeps a realm out of memory while another thread writes to it. `EngineMessage::lock` carries a reply
-                    // callback, and `EngineMessage::release` does not.
+                    // A lock keeps a realm out of memory while another thread writes to it. `EngineMessage::lock` carries a
+                    // reply callback, and `EngineMessage::release` does not.
                     Ok(request) => match request.reply {
                         Some(reply) => r.lock(now, request.realm, reply, fx),
                         None => r.release(now, request.realm, fx),

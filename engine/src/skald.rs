@@ -62,7 +62,7 @@ pub const PROTOCOL: Protocol = Protocol(1);
 
 /// The internal messages that are posted to a shard's Skald state.
 enum Posted {
-    /// Moves a connection to the shard with this index. A shard engine messages this to itself, which delays the move until
+    /// Moves a connection to the shard with this index. A shard posts this to itself, which delays the move until
     /// the handler of the connection's first message has returned `Flow::Pause`.
     Migrate(ConnId, usize, Box<Admission>),
     ForgetToken(NamespaceId, PublicKey, String),
@@ -83,14 +83,15 @@ enum Posted {
     Reconfigure(Arc<Config>),
 }
 
-/// Returns the engine message that replaces a shard's settings. It is to be posted to every shard. A larger frame size applies to
-/// new connections only, and the sweep keeps its interval.
+/// Returns the engine message that replaces a shard's settings. It is to be posted to every shard. A larger frame size
+/// applies to new connections only, and the sweep keeps its interval.
 pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
     EngineMessage::new(PROTOCOL, Posted::Reconfigure(config))
 }
 
-/// Returns a shard's index and the engine message to post there, which removes a dead push token unless the device has replaced
-/// the token. `shards` is the number of shards. If another node serves the namespace, the shard passes the request on.
+/// Returns a shard's index and the engine message to post there, which removes a dead push token unless the device has
+/// replaced the token. `shards` is the number of shards. If another node serves the namespace, the shard passes the request
+/// on.
 pub fn forget_token(
     namespace: NamespaceId,
     device: PublicKey,

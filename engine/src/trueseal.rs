@@ -2,7 +2,7 @@
 //!
 //! An inbox is a realm. A receive session moves to the shard of its inbox. A push session stays where it was accepted;
 //! its pushes travel to their inboxes and the outcomes travel back, one engine message per shard and turn. To an inbox on
-//! another node, a receive session is forwarded and each push is a call.
+//! another node, a receive session is forwarded and each push is an RPC.
 //!
 //! | Module | Contents |
 //! | --- | --- |
@@ -74,7 +74,7 @@ pub fn target(variant: Variant) -> &'static str {
     }
 }
 
-/// Builds engine message that replaces the limits of the shard that receives it.
+/// Builds the engine message that replaces the limits of the shard that receives it.
 /// Send it to every shard. `config` must have as many shards as the settings that it replaces, and either their store
 /// limit or a [resized](StoreLimit::resized) clone of it.
 pub fn reconfigure(config: Arc<Config>) -> EngineMessage {
@@ -112,7 +112,7 @@ pub struct TrueSeal {
     /// Sessions that may have something to send at the end of the turn.
     dirty: Vec<ConnId>,
     inboxes: HashMap<Key, Box<inbox::Inbox>>,
-    /// This turn's engine message, by destination shard.
+    /// This turn's engine messages, by destination shard.
     outgoing: Vec<push::Transfer>,
     /// This turn's replies to other nodes.
     replies: Vec<(Caller, push::Outcome)>,

@@ -4,7 +4,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `rules` | receives the shard's events |
-//! | `router` | runs the parts, routes engine message, calls and store answers, and loads and stops realms |
+//! | `router` | runs the parts, routes engine messages, RPCs and store answers, and loads and stops realms |
 //! | `session` | the connections: CONNECT and AUTH, each frame's checks, replies, deadlines and forwarding |
 //! | [`tenant`] | the operator's requests: creation, state, limits, usage, removal, transfer and import |
 //! | `realtime` | CALL, MEDIA, LIVE and wakes |
@@ -299,7 +299,7 @@ impl Weald {
 /// What to do with a result once it has arrived.
 pub(crate) type Then<T> = Box<dyn FnOnce(&mut Weald, T, &mut dyn Effects) + Send>;
 
-/// What to do when the answer to an outstanding request arrives. It is stored under the request's request id. The [`Log`]
+/// What to do when the answer to an outstanding request arrives. It is stored under the request's id. The [`Log`]
 /// keeps its own requests in a separate table.
 pub(crate) enum Pending {
     /// The read of a realm's byte count, which is one step in loading the realm.
@@ -313,7 +313,7 @@ pub(crate) enum Pending {
     },
     /// A store request whose answer is passed to this callback.
     Then(Then<Answer>),
-    /// A call to another node.
+    /// An RPC to another node.
     Call(Then<Result<Bytes, RpcError>>),
     /// An invite code that a worker thread is hashing, to check it for a JOIN.
     Code { realm: RealmIdx, check: CodeAttempt },

@@ -3,7 +3,8 @@
 use super::ConnId;
 use super::paged::PagedVec;
 
-/// A table of sessions, indexed by [`ConnId::index`]. A stale id, of an earlier connection with the same index, finds nothing.
+/// A table of sessions, indexed by [`ConnId::index`]. A stale id, of an earlier connection with the same index, finds
+/// nothing.
 ///
 /// All protocols of a shard share one range of indexes, so many entries may be empty. Sessions are boxed to keep those
 /// entries small.

@@ -54,7 +54,7 @@ impl<T: ConnectionEffects + StreamEffects + TenantEffects + StoreEffects + Threa
 
 /// What a shard can do with a connection.
 pub trait ConnectionEffects {
-    /// Free capacity in the connection's outbox; none if the connection is gone. A transport that is short of room first
+    /// Free capacity in the connection's outbox; none if the connection is gone. A transport that is short of capacity first
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
     fn capacity(&mut self, conn: ConnId) -> Capacity;
 
@@ -192,8 +192,9 @@ pub trait ClusterEffects {
     /// [`Placement`](crate::core::Placement), this node does not serve.
     fn forward(&mut self, conn: ConnId, to: Destination, session: Bytes);
 
-    /// Sends a request to the request id's protocol on another node. [`super::Rules::on_rpc_reply`] follows exactly once, within
-    /// a bounded time and never within this call. A shard's calls for one slot arrive in order, if they arrive.
+    /// Sends a request to another node, for the protocol that `request_id` names. [`super::Rules::on_rpc_reply`] follows
+    /// exactly once, within a bounded time and never within this call. A shard's RPCs for one slot arrive in order, if they
+    /// arrive.
     fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes);
 
     /// Answers another node's request. It must be called on the shard whose [`super::Rules::on_rpc`] got the request.

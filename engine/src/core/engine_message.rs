@@ -17,7 +17,7 @@ pub struct EngineMessage {
 /// with `false` if the caller has to ask again.
 pub type LockReply = Box<dyn FnOnce(bool) + Send>;
 
-/// Engine message that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
+/// A message that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
 /// another thread can write to the realm in the store. Without one, it ends that lock.
 pub(crate) struct LockRequest {
     pub(crate) realm: RealmId,
@@ -36,7 +36,7 @@ impl EngineMessage {
         Self::new(protocol, LockRequest { realm, reply: None })
     }
 
-    /// Returns the [`LockRequest`] that this engine message contains, or else the engine message itself.
+    /// Returns the [`LockRequest`] that this message contains, or else the message itself.
     pub(crate) fn into_lock_request(self) -> Result<Box<LockRequest>, Self> {
         let protocol = self.protocol;
         self.body.downcast().map_err(|body| Self { protocol, body })
@@ -50,15 +50,15 @@ impl EngineMessage {
         }
     }
 
-    /// The protocol that the engine message is addressed to.
+    /// The protocol that the message is addressed to.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Takes the engine message's body out.
+    /// Takes the message's body out.
     ///
     /// # Panics
-    /// If it is not a `T`. A protocol uses one type for all its engine message.
+    /// If it is not a `T`. A protocol uses one type for all its engine messages.
     pub fn open<T: Any>(self) -> T {
         *self.body.downcast().expect("one mail type per protocol")
     }

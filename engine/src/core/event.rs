@@ -179,7 +179,7 @@ pub enum Event {
         /// Whether the invite code matched its hash.
         matches: bool,
     },
-    /// Engine message from a shard or another thread.
+    /// A message from a shard or another thread.
     Posted(EngineMessage),
     /// Time has passed: [`crate::Shard::next_wake`] is reached.
     Tick,

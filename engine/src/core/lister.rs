@@ -1,8 +1,8 @@
 //! The schedule of a sweep over all stored realms of a protocol, which visits each to delete what has expired.
 //!
 //! One shard in the cluster, the *lister*, lists the realms' names from the store, a page at a time: shard 0 of the
-//! node that serves the first cluster slot. It engine messages each shard of its own node a *share*, which is the names on the
-//! page that the shard owns. For every other name it sends a request (a *call*) to the node that owns it. The next page
+//! node that serves the first cluster slot. It posts to each shard of its own node a *share*, which is the names on the
+//! page that the shard owns. For every other name it sends an RPC to the node that owns it. The next page
 //! is listed once all have reported.
 
 use super::{Now, Placement};
@@ -110,7 +110,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
     }
 
     /// Records that a page has been listed. `after` is where the next page starts, if there is one. `shares` is the
-    /// number of this node's shards that were posted realms to visit, and `remote` holds the realms that other nodes
+    /// number of this node's shards that were given realms to visit, and `remote` holds the realms that other nodes
     /// own.
     pub(crate) fn listed(&mut self, now: Now, after: Option<Cursor>, shares: usize, remote: Vec<Name>) {
         self.after = after;

@@ -1,9 +1,9 @@
 //! One connection's bounded outbound queue (docs/internals/architecture.md). It does no I/O; the transport or the simulator drains
 //! it.
 //!
-//! It has two queues, both in memory. The *durable* queue is so called because it drops nothing. It is bounded, and its
-//! free capacity is the outbox's capacity. The MEDIA queue ([`MediaQueue`]) is short, drops its oldest message when full, and
-//! goes first, waiting at most for the rest of one partly written message.
+//! It has two queues, both in memory. The *durable* queue is so called because it drops nothing. It is bounded, and
+//! [`Capacity`] says how much still fits in it. The MEDIA queue ([`MediaQueue`]) is short, drops its oldest message when
+//! full, and goes first, waiting at most for the rest of one partly written message.
 //!
 //! The unit of queueing is a *run*: whole WebSocket binary messages, back to back in one refcounted buffer. All
 //! recipients share the same bytes, and one turn's PUSHes are one slice in one write.
@@ -52,15 +52,16 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// No room at all.
+    /// No capacity at all.
     pub const NONE: Capacity = Capacity { messages: 0, cost: 0 };
-    /// The room of an empty outbox.
+    /// The capacity of an empty outbox.
     pub const ALL: Capacity = Capacity {
         messages: MESSAGES_MAX,
         cost: COST_MAX,
     };
 
-    /// Whether at least a quarter of the outbox is free: what [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity) waits for.
+    /// Whether at least a quarter of the outbox is free: what
+    /// [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity) waits for.
     pub fn is_quarter(self) -> bool {
         self.messages >= MESSAGES_MAX / 4 && self.cost >= COST_MAX / 4
     }
@@ -72,7 +73,7 @@ impl Capacity {
     }
 }
 
-/// The room that a partly written [`Outbound`] has already given back to its outbox, as a number of messages and a
+/// The capacity that a partly written [`Outbound`] has already given back to its outbox, as a number of messages and a
 /// [`cost`].
 #[derive(Debug, Default)]
 struct ReleasedCapacity {
@@ -80,7 +81,7 @@ struct ReleasedCapacity {
     cost: usize,
 }
 
-/// One connection's outbound queue, with a durable queue and a MEDIA queue.
+/// One connection's outbound messages, in a durable queue and a MEDIA queue.
 #[derive(Debug, Default)]
 pub struct Outbox {
     runs: VecDeque<Outbound>,
@@ -112,7 +113,7 @@ impl Outbox {
         self.runs.is_empty() && self.waiting_media().is_none()
     }
 
-    /// The media queue, if anything waits in it.
+    /// The MEDIA queue, if anything waits in it.
     fn waiting_media(&self) -> Option<&MediaQueue> {
         self.media
             .as_deref()
@@ -158,8 +159,8 @@ impl Outbox {
             .map_or(Drops::NONE, |media_queue| media_queue.expire(mono))
     }
 
-    /// Clears the way for the durable queue's messages until [`Self::share_path`] ([`MediaQueue::give_way`]), if it has any. Returns the
-    /// frames that were dropped for that.
+    /// Clears the way for the durable queue's messages until [`Self::share_path`] ([`MediaQueue::give_way`]), if it has
+    /// any. Returns the frames that were dropped for that.
     pub fn give_way(&mut self) -> Drops {
         match &mut self.media {
             Some(media_queue) if !self.runs.is_empty() => media_queue.give_way(),
@@ -261,7 +262,7 @@ impl Outbox {
             let cost = run.cost as usize;
 
             if bytes < left {
-                // A partly written run frees room in the outbox in proportion to its written bytes, as if its messages
+                // A partly written run frees capacity in the outbox in proportion to its written bytes, as if its messages
                 // were all of one size.
                 self.written += bytes;
                 let gone = (messages as u64 * self.written as u64 / run.bytes.len() as u64) as usize;
@@ -285,7 +286,7 @@ impl Outbox {
         }
     }
 
-    /// Frees room for the written part of the first entry of `runs`. `messages` and `cost` cover all that has been
+    /// Releases the capacity of the written part of the first entry of `runs`. `messages` and `cost` cover all that has been
     /// written of that entry; what earlier calls have freed is not freed again.
     fn release_up_to(&mut self, messages: usize, cost: usize) {
         self.messages -= messages - self.released.messages;

@@ -4,23 +4,23 @@ use super::{Effects, Protocol, Request, RequestId};
 use hashbrown::HashMap;
 
 const PROTOCOL_SHIFT: u32 = 56;
-/// The bit that marks the request ids of a table made by [`PendingRequests::second`], so that a protocol with two tables can tell
-/// which one issued a request id.
+/// The bit that marks the request ids of a table made by [`PendingRequests::second`], so that a protocol with two tables
+/// can tell which one issued an id.
 const SECOND: u64 = 1 << (PROTOCOL_SHIFT - 1);
 
 impl RequestId {
-    /// The protocol that issued this request id.
+    /// The protocol that issued this id.
     pub fn protocol(self) -> Protocol {
         Protocol((self.0 >> PROTOCOL_SHIFT) as u8)
     }
 
-    /// Whether a table made by [`PendingRequests::second`] issued this request id.
+    /// Whether a table made by [`PendingRequests::second`] issued this id.
     pub(crate) fn is_of_second(self) -> bool {
         self.0 & SECOND != 0
     }
 }
 
-/// What each outstanding request id of one protocol stands for.
+/// The purpose of each outstanding request of one protocol, by its id.
 #[derive(Debug)]
 pub struct PendingRequests<P> {
     pending: HashMap<RequestId, P>,
@@ -43,7 +43,7 @@ impl<P> PendingRequests<P> {
         pending_requests
     }
 
-    /// A new request id that stands for `purpose`.
+    /// Issues the id for a new request, and keeps `purpose` under it.
     pub fn issue(&mut self, purpose: P) -> RequestId {
         let request_id = RequestId(self.next);
         self.next += 1;
@@ -51,31 +51,31 @@ impl<P> PendingRequests<P> {
         request_id
     }
 
-    /// Sends a request to the store under a new request id, as [`Self::ask`] does for another program's protocol.
+    /// Sends a request to the store under a new id, as [`Self::ask`] does for another program's protocol.
     pub(crate) fn request(&mut self, purpose: P, request: Request, fx: &mut dyn Effects) -> RequestId {
         let request_id = self.issue(purpose);
         fx.request(request_id, request);
         request_id
     }
 
-    /// Sends a request to the store under a new request id.
+    /// Sends a request to the store under a new id.
     pub fn ask(&mut self, purpose: P, request: Request, fx: &mut dyn Effects) -> RequestId {
         let request_id = self.issue(purpose);
         fx.request(request_id, request);
         request_id
     }
 
-    /// Removes an answered request id, and returns what it stood for.
+    /// Removes an answered request, and returns its purpose.
     pub fn redeem(&mut self, request_id: RequestId) -> Option<P> {
         self.pending.remove(&request_id)
     }
 
-    /// What the outstanding request ids stand for, in no order.
+    /// The purposes of the outstanding requests, in no order.
     pub fn values(&self) -> impl Iterator<Item = &P> {
         self.pending.values()
     }
 
-    /// Every outstanding request id and what it stands for, in no order.
+    /// The id and the purpose of every outstanding request, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, &P)> {
         self.pending
             .iter()

@@ -135,9 +135,9 @@ impl<K: Copy + Eq + Hash, B: Batched> CommitPipelines<K, B> {
         &mut own.commits.open
     }
 
-    /// Whether a realm's own pipeline holds as many bytes as all such pipelines leave free of `bytes_max`. Realms whose writes
-    /// hang therefore stop short of the limit. Since a few of them leave next to nothing, a pipeline with less than a 64th
-    /// of `bytes_max` may go on until all hold twice the limit.
+    /// Whether a realm's own pipeline holds as many bytes as all such pipelines leave free of `bytes_max`. Realms whose
+    /// writes hang therefore stop short of the limit. Since a few of them leave next to nothing, a pipeline with less than
+    /// a 64th of `bytes_max` may go on until all hold twice the limit.
     ///
     /// The common pipeline has no share, since the size of its one open batch is the only limit that it needs.
     #[inline]

@@ -131,7 +131,7 @@ impl<R, W> Realms<R, W> {
         }
     }
 
-    /// Frees an index for another realm. No session, batch or request id may still hold it.
+    /// Frees an index for another realm. No session, batch or pending request may still hold it.
     pub fn release(&mut self, index: u32) {
         if self.find(&self[index].id) == Some(index) {
             self[index].state = RealmState::Absent;

@@ -1,4 +1,4 @@
-//! What a protocol exchanges with shards of other nodes: *calls*, which are requests that get exactly one outcome each,
+//! What a protocol exchanges with shards of other nodes: *RPCs*, which are requests that get exactly one outcome each,
 //! and the sessions of forwarded connections. Both are bytes in an encoding of the protocol's own, which consecutive
 //! releases share.
 
@@ -27,8 +27,8 @@ pub struct Caller(pub u64);
 /// Why a request to another node got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RpcError {
-    /// No protocol has seen the call, and none will.
+    /// No protocol has seen the RPC, and none will.
     NotDelivered,
-    /// The call may have had its effect.
+    /// The RPC may have had its effect.
     Unknown,
 }

@@ -18,8 +18,8 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 
 /// One protocol's state on one shard. It does no I/O and reads no clock.
 ///
-/// A protocol is called only for its own connections, request ids and engine message. An event may name a connection that has already
-/// closed or moved; [`crate::core::Connections`] then finds no session.
+/// A protocol is called only for its own connections, requests and engine messages. An event may name a connection that has
+/// already closed or moved; [`crate::core::Connections`] then finds no session.
 ///
 /// A new protocol needs only the seven methods without a default. The others are grouped by the feature that needs them.
 #[expect(unused_variables)]
@@ -27,7 +27,7 @@ pub trait Rules: Send {
     // Every protocol needs these.
     // ---------------------------
 
-    /// This protocol's id, by which the shard routes connections, engine message and the answers to requests to it.
+    /// This protocol's id, by which the shard routes connections, engine messages and the answers to requests to it.
     fn protocol(&self) -> Protocol;
 
     /// A front end has finished its handshake.
@@ -120,7 +120,7 @@ pub trait Rules: Send {
         fx.close(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
     }
 
-    /// The outbox has room after [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity).
+    /// The outbox has capacity again, after [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity).
     fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// What was queued before [`watch_written`](crate::core::effects::ConnectionEffects::watch_written) has been handed to the kernel.
@@ -136,7 +136,7 @@ pub trait Rules: Send {
     /// A connection has moved here after [`migrate`](crate::core::effects::ThreadEffects::migrate).
     fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
 
-    /// Engine message from a shard or from another thread.
+    /// A message from a shard or from another thread.
     fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {}
 
     // Only for a protocol whose realms the operator can list, restore or import while the relay runs.
@@ -202,14 +202,15 @@ pub trait Rules: Send {
         );
     }
 
-    /// An RPC from another node ([`rpc`](crate::core::effects::ClusterEffects::rpc)), to be answered once with [`reply`](crate::core::effects::ClusterEffects::reply). One for a slot
-    /// arrives only while that is served here. `request` may be malformed.
+    /// An RPC from another node ([`rpc`](crate::core::effects::ClusterEffects::rpc)), to be answered once with
+    /// [`reply`](crate::core::effects::ClusterEffects::reply). One for a slot arrives only while that is served here.
+    /// `request` may be malformed.
     fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         fx.reply(caller, Bytes::new());
     }
 
-    /// The outcome of [`rpc`](crate::core::effects::ClusterEffects::rpc). An empty reply means that the other node could not decode the request, or does
-    /// not handle it.
+    /// The outcome of [`rpc`](crate::core::effects::ClusterEffects::rpc). An empty reply means that the other node could
+    /// not decode the request, or does not handle it.
     fn on_rpc_reply(
         &mut self,
         now: Now,

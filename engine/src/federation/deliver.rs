@@ -32,7 +32,7 @@ struct FrameBatch {
 }
 
 impl FrameBatch {
-    /// Adds the text frame that `write` produces. Returns whether it fitted into the connection's room.
+    /// Adds the text frame that `write` produces. Returns whether it fitted into the outbox's free capacity.
     fn push(&mut self, write: impl FnOnce(&mut String)) -> bool {
         self.scratch.clear();
         write(&mut self.scratch);

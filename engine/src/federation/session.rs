@@ -10,7 +10,7 @@ use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, 
 
 /// How long a closing connection may wait for its outstanding replies.
 const CLOSE_TIMEOUT_MS: u64 = 5000;
-/// How long a hub that moves to another node waits for room to send its last replies on a connection. It is short
+/// How long a hub that moves to another node waits for outbox capacity to send its last replies on a connection. It is short
 /// because all other edges wait for the move too.
 const HANDOVER_TIMEOUT_MS: u64 = 250;
 /// The batch number for a reply that waits for no commit. Batches are numbered from 1.

@@ -106,8 +106,8 @@ pub(super) enum Pending {
     Read(NamespaceIdx, PublicKey, QueueKey, Vec<u64>),
     List,
     RemoteSweep,
-    /// A call that has another node forget a push token. It needs no retry, because the next push to the dead token
-    /// causes the same call.
+    /// An RPC that has another node forget a push token. It needs no retry, because the next push to the dead token
+    /// causes the same RPC.
     RemoteForgetToken,
 }
 

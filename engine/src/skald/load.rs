@@ -31,7 +31,7 @@ impl Loading {
         );
     }
 
-    /// Handles an answer of the store. While a further request is needed, `self` is kept with that request's request id and
+    /// Handles an answer of the store. While a further request is needed, `self` is kept under that request's id and
     /// the result is `None`. Otherwise returns the namespace, with `failed` set if it could not be loaded.
     pub(super) fn answered(mut self: Box<Self>, answer: Answer, cx: &mut Context) -> Option<Namespace> {
         if !self.namespace.is_served(&cx.shard.placement) {

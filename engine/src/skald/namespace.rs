@@ -287,7 +287,7 @@ impl Namespace {
         self.release(conn, cx);
     }
 
-    /// Continues a connection that waited for a commit or for room in its outbox: sends its due replies, and closes it
+    /// Continues a connection that waited for a commit or for capacity in its outbox: sends its due replies, and closes it
     /// if it was waiting to close.
     pub(super) fn release(&mut self, conn: ConnId, cx: &mut Context) {
         let Some(end) = cx.release(conn) else { return };

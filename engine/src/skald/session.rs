@@ -279,7 +279,7 @@ impl Context<'_> {
             connection.replies = Replies::default();
         }
 
-        // A deferred close waits only for the commit, and not for replies that lack room in the outbox.
+        // A deferred close waits only for the commit, and not for replies that lack capacity in the outbox.
         let mut end = None;
         let are_messages_durable = connection.batch <= durable;
         if are_messages_durable {

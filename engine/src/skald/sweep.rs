@@ -1,5 +1,5 @@
 //! The periodic visit to every stored namespace that frees the storage of expired data. The [`Lister`] lists the
-//! namespaces a page at a time, and engine messages each shard those that it owns (its *share*). The shard visits them one at a
+//! namespaces a page at a time, and posts to each shard those that it owns (its *share*). The shard visits them one at a
 //! time.
 
 use super::context::{Context, Pending};
@@ -17,7 +17,7 @@ const PAGE: usize = 256;
 
 pub(super) struct Sweep {
     pub(super) lister: Lister<NamespaceId, Partition>,
-    /// The namespaces that this shard was posted for the sweep, and has yet to visit. `None` once it has reported to
+    /// The namespaces that this shard was given for the sweep, and has yet to visit. `None` once it has reported to
     /// the listing shard that it is done.
     pub(super) unvisited: Option<Vec<NamespaceId>>,
     /// Whether a visit to a namespace that was taken from `unvisited` is in progress.

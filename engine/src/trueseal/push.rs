@@ -58,7 +58,7 @@ pub(super) struct Transfer {
     pub(super) outcomes: Vec<(Origin, Outcome)>,
     pub(super) sweep: Vec<super::sweep::SweepNote>,
     /// New settings. [`super::reconfigure`] sends them in this type because a
-    /// shard opens no other engine message. Engine message from another shard has none, so `is_empty` ignores them.
+    /// shard accepts no other. A message from another shard has none, so `is_empty` ignores them.
     pub(super) settings: Option<std::sync::Arc<super::Config>>,
 }
 

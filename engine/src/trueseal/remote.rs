@@ -133,7 +133,7 @@ impl TrueSeal {
         }
     }
 
-    /// Handles another node's request to store a push or to delete an inbox's expired blobs. A call that is malformed
+    /// Handles another node's request to store a push or to delete an inbox's expired blobs. An RPC that is malformed
     /// or for another shard gets an empty reply.
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, request: &Bytes, fx: &mut dyn Effects) {
         let is_mine = |key: &ByteArray<32>| self.config.shard_of(Key(**key)) == self.shard;

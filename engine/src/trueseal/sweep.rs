@@ -1,5 +1,5 @@
 //! The sweep loads each stored inbox in turn, which deletes its expired blobs. The [`Lister`] lists the inboxes a page
-//! at a time, and engine messages each shard those that it owns (its *share*). The shard visits them a few at a time.
+//! at a time, and posts to each shard those that it owns (its *share*). The shard visits them a few at a time.
 
 use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
@@ -51,7 +51,7 @@ impl Sweep {
 
 impl TrueSeal {
     /// Lists the next page of stored inboxes if that is due. Then asks other nodes to sweep the listed inboxes that
-    /// they own, as far as the lister allows further calls.
+    /// they own, as far as the lister allows further RPCs.
     pub(super) fn advance_listing(&mut self, now: Now, fx: &mut dyn Effects) {
         if let Some(after) = self.sweep.lister.next_page(now) {
             let request = Request::Streams {
@@ -85,7 +85,7 @@ impl TrueSeal {
             }
         }
 
-        // The lister waits for a `SweepNote::Done` from each shard that is posted a share.
+        // The lister waits for a `SweepNote::Done` from each shard that gets a share.
         let mut shards_told = 0;
         for (engine_message, share) in self.outgoing.iter_mut().zip(shares) {
             if !share.is_empty() {

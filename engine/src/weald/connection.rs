@@ -474,7 +474,7 @@ pub(crate) struct Session {
     /// Until this time, progress of the output does not answer that ping. The kernel still takes a few bytes for a peer
     /// that has just vanished.
     pub(crate) doubts_progress_until: MonoTime,
-    /// Since when a pending frame has been waiting for outbox room.
+    /// Since when a pending frame has been waiting for outbox capacity.
     pub(crate) stalled_since: Option<MonoTime>,
     /// The last time that a replay or RECON answer filled the outbox to more than three quarters. For a while after
     /// that, a full outbox is not taken as the sign of a slow reader.
@@ -603,7 +603,7 @@ impl ReadAhead {
 
 impl Session {
     /// Whether no further frame may be served now. That is so if too many replies are queued, if a frame is waiting for
-    /// room in the outbox, if AUTH is still being checked, or if the session is closing.
+    /// capacity in the outbox, if AUTH is still being checked, or if the session is closing.
     #[inline]
     fn is_blocked(&self) -> bool {
         self.replies.len() >= ANSWERS_WAITING_MAX

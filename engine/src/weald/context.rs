@@ -107,7 +107,7 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::Effect(Box::new(effect)));
     }
 
-    /// Posts engine message to a shard.
+    /// Posts a message to a shard.
     pub(crate) fn post(&mut self, shard: usize, engine_message: impl Into<EngineMessage> + 'static) {
         self.effect(move |fx| fx.post(shard, engine_message.into()));
     }
@@ -172,7 +172,7 @@ impl<'a, P: Part> Context<'a, P> {
         self.steps.push(Step::MultiGet(partition, keys, Box::new(then)));
     }
 
-    /// Calls another node. `then` gets the reply, or why none came.
+    /// Sends an RPC to another node. `then` gets the reply, or why none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,

@@ -55,7 +55,7 @@ pub(crate) const WAKE_EXPIRY_AHEAD_MS: u64 = (30 * 24 * 60 + 5) * 60_000;
 pub(crate) const WAKE_REGISTRATIONS: usize = 5;
 /// The sliding hour in which a device may make [`WAKE_REGISTRATIONS`] wake registrations.
 pub(crate) const WAKE_WINDOW_MS: u64 = 3_600_000;
-/// The most PUSH frames in a SUB's backfill of stored envelopes, or in one RECON round. Room in the outbox limits them
+/// The most PUSH frames in a SUB's backfill of stored envelopes, or in one RECON round. The outbox's capacity limits them
 /// too.
 pub(crate) const BACKFILL_FRAMES: usize = 255;
 /// The limit on the outbox cost of a SUB's backfill or of one RECON round: an outbox's 8 MiB less `BACKFILL_RESERVE`. A
@@ -64,7 +64,7 @@ pub(crate) const BACKFILL_COST: usize = 7_335_936;
 /// The outbox capacity that a SUB's backfill leaves free, so that the reply after it always fits. It is in units of
 /// outbox cost: payload bytes plus 256 per message.
 pub(crate) const BACKFILL_RESERVE: usize = 1_052_672;
-/// How long a pending frame may wait for outbox room before the connection is closed as a slow reader.
+/// How long a pending frame may wait for outbox capacity before the connection is closed as a slow reader.
 pub(crate) const STALL_MS: u64 = 10_000;
 /// How long an idle connection may take to answer its ping before it is closed.
 pub(crate) const PROBE_MS: u64 = 10_000;
@@ -105,7 +105,7 @@ pub(crate) const SWEPT_PER_COMMIT: usize = 512;
 /// About how many bytes the collector writes in one commit. The protocol has no such limit.
 pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 
-/// The most replies that may wait for a commit or for outbox room before the connection is paused. This bounds the
+/// The most replies that may wait for a commit or for outbox capacity before the connection is paused. This bounds the
 /// memory that a pipelining client can claim. The protocol has no such limit.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
 /// The most frames that are buffered behind an unanswered BLOB request, for a connection that is in a call, or behind

@@ -64,7 +64,7 @@ pub(crate) struct Log {
     failures: LogThrottle,
 }
 
-/// An outstanding store request of the log. It is kept under the request's request id, and says where the answer goes.
+/// An outstanding store request of the log. It is kept under the request's id, and says where the answer goes.
 pub(crate) enum Pending {
     /// The batch in flight on this pipeline.
     Batch(PipelineId<RealmIdx>),

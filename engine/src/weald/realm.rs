@@ -183,7 +183,7 @@ impl Realm {
                 realm.salt = Salt::from_slice(value).ok_or(StoreError::Damaged)?;
                 is_salted = true;
             } else if key == records::TENANT_POLICY || realm.tenant_policy.state == State::Deleting {
-                // The policy (the state and limits that the operator has set) were read above. A workspace that is being
+                // The policy (the state and limits that the operator has set) was read above. A workspace that is being
                 // deleted admits nobody, so it needs none of its remaining records, which a partial deletion may have
                 // left inconsistent.
             } else if key == records::HEAD {
@@ -211,7 +211,7 @@ impl Realm {
         Ok(realm)
     }
 
-    /// An empty realm that has only its policy, which are the state and the limits that the operator has set. `salt` is
+    /// An empty realm that has only its policy, which is the state and the limits that the operator has set. `salt` is
     /// a placeholder until its record is read, and so are `index` and `generation` until a shard has loaded the realm.
     fn empty(id: RealmId, tenant_policy: TenantPolicy, log_bytes: u64) -> Self {
         let empty_transparency_log = (0, Hash([0; 32])); // the next entry's number and the last entry's hash

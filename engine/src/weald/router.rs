@@ -1,4 +1,5 @@
-//! What [`Weald`](crate::weald::Weald) does itself: it hands store answers, engine message and calls to its parts, and loads and stops realms.
+//! What [`Weald`](crate::weald::Weald) does itself: it hands store answers, engine messages and RPCs to its parts, and
+//! loads and stops realms.
 
 pub(crate) mod codes;
 pub(crate) mod counting;

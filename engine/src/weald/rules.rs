@@ -292,7 +292,7 @@ impl Rules for Weald {
         session.active_at = now.mono;
         session.answer_by = None;
 
-        // If the outbox is short of room, `fx.capacity` first writes to the socket, so a second attempt can succeed.
+        // If the outbox is short of capacity, `fx.capacity` first writes to the socket, so a second attempt can succeed.
         let is_sent =
             fx.send(conn, out.clone()) || (fx.capacity(conn).messages > 0 && fx.send(conn, out.clone()));
         if !is_sent {

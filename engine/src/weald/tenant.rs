@@ -1,6 +1,6 @@
 //! A workspace as a tenant (docs/reference/hosting.md): the state and limits that the operator gives it, and what it has used.
 //!
-//! State and limits are its *policy*, one record of the main partition that exists only while they differ from the
+//! State and limits are its *policy*, one record of the main partition that exists only while it differs from the
 //! defaults. The media limit is the ledger's quota record. Totals have a partition of their own, which a release that does
 //! not know them never reads.
 //!

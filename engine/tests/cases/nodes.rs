@@ -1,4 +1,5 @@
-//! Weald on several nodes without faults (docs/operating/cluster.md): forwarded sessions, calls, and the directory of a shared store.
+//! Weald on several nodes without faults (docs/operating/cluster.md): forwarded sessions, RPCs, and the directory of a
+//! shared store.
 
 use bytes::Bytes;
 use drover_engine::Config;

@@ -338,7 +338,7 @@ fn a_handover_keeps_its_slot_busy_and_is_repeated_if_it_did_not_arrive() {
     let (mut w, _) = half_saved();
     w.stop(&one(), 1);
 
-    // The former owner learns of the new map first, so its first call finds nobody who serves the slot.
+    // The former owner learns of the new map first, so its first RPC finds nobody who serves the slot.
     w.hold_letters = true;
     w.assign(&one(), 2);
     assert_eq!(w.busy_slots(1), [Slot::of(&one())]);

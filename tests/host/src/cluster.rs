@@ -1,4 +1,4 @@
-//! The nodes of a cluster, who owns which slot, and the calls between them.
+//! The nodes of a cluster, who owns which slot, and the RPCs between them.
 
 use crate::database::Database;
 use crate::store::Store;
@@ -15,9 +15,9 @@ pub(crate) struct Node {
     pub is_dead: bool,
 }
 
-/// A call without a reply.
+/// An RPC without a reply.
 pub(crate) struct Call {
-    /// The calling shard and its request id. `None` if the test has called.
+    /// The calling shard and its request id. `None` if the test has sent the RPC.
     pub from: Option<(usize, RequestId)>,
     pub to: usize,
 }
@@ -29,7 +29,7 @@ pub struct Crossed {
     pub sessions: Vec<Bytes>,
     pub requests: Vec<Bytes>,
     pub replies: Vec<Bytes>,
-    /// The most calls that were in flight at once.
+    /// The most RPCs that were in flight at once.
     pub calls_max: usize,
 }
 

@@ -50,7 +50,7 @@ pub(crate) struct Conn {
     pub paused: bool,
     /// The client is gone, and the relay knows it. Its input is still served.
     pub lost: bool,
-    /// The shard waits for room in the outbox.
+    /// The shard waits for capacity in the outbox.
     pub watched: bool,
     /// The shard waits until the outbox is empty.
     pub awaits_written: bool,

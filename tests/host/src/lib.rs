@@ -9,7 +9,7 @@
 //! | `outside` | what the shards' effects do |
 //! | `conn` | both ends of a connection |
 //! | `store` | [`Store`]: faults and counts |
-//! | `cluster` | the nodes, and the calls between them |
+//! | `cluster` | the nodes, and the RPCs between them |
 //! | `database` | what a store that nodes share demands of them |
 //! | `invites` | the results of hashing codes, which tests share |
 //! | [`weald`] | [`weald::World`]: a host of Weald, with its clients' frames and flows |

@@ -9,7 +9,7 @@
 //! | `io` | the events, and the clients' connections |
 //! | `process` | a process's runtime and clocks, and what its store and membership ask of the outside |
 //! | `turn` | a shard's turn |
-//! | `links` | the shards' effects, with forwarding and calls between nodes |
+//! | `links` | the shards' effects, with forwarding and RPCs between nodes |
 //! | `server` | the way to the database: delays, lost requests, lost answers and outages |
 //! | `nemesis` | the faults of processes, clocks and links |
 //! | `progress` | the check that every realm is served again in time |

@@ -59,7 +59,7 @@ pub(crate) enum Call<'a> {
         #[b(2)]
         groups: &'a ByteSlice,
     },
-    /// Asks which of the called node's workspaces the device is founding, that is, joining as its first member.
+    /// Asks which of the receiving node's workspaces the device is founding, that is, joining as its first member.
     /// Answered by `FoundingReply`.
     #[n(4)]
     Founding {
@@ -96,7 +96,7 @@ pub(crate) enum Call<'a> {
     },
     /// Announces a collector pass that lists the object store, and asks for the restore marker. After a restore, the
     /// store may lack the records of media objects that are in use. The marker counts how many more passes must keep
-    /// such objects. The called node decrements it, and replies whether it was set.
+    /// such objects. The receiving node decrements it, and replies whether it was set.
     #[n(17)]
     SpendRestoreMarker,
     /// The node that led a collector pass over all workspaces reports that the pass has ended.

@@ -119,7 +119,7 @@ impl Env {
         }
     }
 
-    /// Whether this node does not serve the realm, so that its owner must be called.
+    /// Whether this node does not serve the realm, so that an RPC must go to its owner.
     pub(crate) fn is_elsewhere(&self, realm: &RealmId) -> bool {
         !matches!(self.placement.owner(realm), Owner::Here(_))
     }

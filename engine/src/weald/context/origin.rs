@@ -16,7 +16,7 @@ impl Origin {
     /// names no connection.
     const OTHER_NODE: usize = usize::MAX;
 
-    /// The origin of a request that another node has sent as a call.
+    /// The origin of a request that another node has sent as an RPC.
     pub(crate) fn of_call(Caller(bits): Caller) -> Self {
         Self {
             shard: Self::OTHER_NODE,

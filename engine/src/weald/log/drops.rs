@@ -92,7 +92,7 @@ struct RunningDrop {
     /// Whether `progress` is the record that an earlier DROP with this checkpoint has stored.
     is_repeat: bool,
     stage: Stage,
-    /// The request id of this DROP's latest store read. An answer with another request id belongs to an earlier DROP of the
+    /// The request id of this DROP's latest store read. An answer with another id belongs to an earlier DROP of the
     /// group, and is ignored.
     request_id: RequestId,
     /// Connections whose DROP or RECON for the same group is parked until this DROP ends.

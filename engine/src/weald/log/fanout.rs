@@ -261,7 +261,7 @@ fn offer(
     out: &Outbound,
     fx: &mut dyn Effects,
 ) -> bool {
-    // Asking for the room makes a transport that is short of it write to the socket first.
+    // Asking for the capacity makes a transport that is short of it write to the socket first.
     fx.capacity_on(conn, stream);
     fx.send_on(conn, stream, class, out.clone())
 }

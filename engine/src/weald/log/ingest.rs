@@ -1,14 +1,14 @@
 //! SEND and HANDSHAKE: validated in memory, numbered, added to the open batch, and acknowledged once that is durable
 //! ([`commit`]) (docs/internals/architecture.md).
 //!
-//! A realm's [pipeline](PipelineId) has one *open* batch, which collects records, and at most one in flight to the store. On the
-//! embedded store all realms of a shard share a pipeline, and on a database each has its own. A record that is already
-//! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
-//! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
-//! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
-//! `retry/backpressure` while too many bytes wait for their commit, unless their workspace has only a small part of
-//! them. A *map session* is one that uses the encoding of docs/reference/map-form.md. A *run* is a group's envelopes in
-//! one batch.
+//! A realm's [pipeline](PipelineId) has one *open* batch, which collects records, and at most one in flight to the store.
+//! On the embedded store all realms of a shard share a pipeline, and on a database each has its own. A record that is
+//! already stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the
+//! rate limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's
+//! undelivered backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log
+//! limits, and get `retry/backpressure` while too many bytes wait for their commit, unless their workspace has only a small
+//! part of them. A *map session* is one that uses the encoding of docs/reference/map-form.md. A *run* is a group's
+//! envelopes in one batch.
 
 mod batch;
 pub(crate) mod commit;

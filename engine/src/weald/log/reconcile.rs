@@ -182,7 +182,7 @@ impl Log {
         env: &Env,
         fx: &mut dyn Effects,
     ) -> Reconciled {
-        // `allowance` is what earlier pages have left of the outbox room that the round began with. It keeps the round
+        // `allowance` is what earlier pages have left of the outbox capacity that the round began with. It keeps the round
         // from growing as the outbox drains.
         let capacity = fx.capacity_on(member.conn, round.group.stream_number());
         let BatchCapacity {
@@ -232,7 +232,7 @@ impl Log {
         }
     }
 
-    /// Pushes the envelopes of a page that still fit. Room may have shrunk during the read.
+    /// Pushes the envelopes of a page that still fit. The outbox's capacity may have shrunk during the read.
     fn push_page(
         &mut self,
         member: &mut Member<'_>,
@@ -250,7 +250,7 @@ impl Log {
             // This only counts oversized frames, and returns `out` unchanged.
             env.metrics.check_sizes(out)
         };
-        // `sent` was cut to the room that was just measured, so the send is not expected to fail.
+        // `sent` was cut to the capacity that was just measured, so the send is not expected to fail.
         if !sent.is_empty()
             && fx.send_on(
                 member.conn,

@@ -4,7 +4,7 @@
 //!
 //! The *head* is the group's highest sequence number. The *backfill* is the envelopes from the client's cursor on, as
 //! many as fit in one batch (at most 255, and about 7 MiB); the client fetches the rest with RECON. Handshakes are never
-//! skipped, so the replay waits for room for them. If there is no room for what was committed meanwhile, the subscriber
+//! skipped, so the replay waits for capacity for them. If there is no room for what was committed meanwhile, the subscriber
 //! is *downgraded*: it is told to reconcile. A failed read ends the replay with `retry/backpressure`, but the
 //! subscription stays. The connection's next frame waits until the replay ends. The store is read in
 //! [pages](super::history).
@@ -113,9 +113,9 @@ pub(crate) struct Wanted {
 
 /// How far a replay has come.
 pub(crate) enum Replayed {
-    /// The replay waits for a store read, for outbound memory to read into, or for room in the connection's outbox.
+    /// The replay waits for a store read, for outbound memory to read into, or for capacity in the connection's outbox.
     Waiting,
-    /// The replay has begun to wait for outbox room. The caller starts the timeout after which a slow reader is closed.
+    /// The replay has begun to wait for outbox capacity. The caller starts the timeout after which a slow reader is closed.
     Stalled,
     /// The replay is over: the caller calls [`Log::end_replay`].
     Ended { group: GroupIdx, needs_recon: bool },
@@ -183,7 +183,7 @@ impl Log {
         loop {
             let now = env.now.mono;
             if !member.session.replies.is_empty() {
-                return Replayed::Waiting; // the SUB_ACK itself waits for room; flushing it comes back here
+                return Replayed::Waiting; // the SUB_ACK itself waits for capacity; flushing it comes back here
             }
             let Waiting::Replay(replay) = &mut member.session.waiting else {
                 return Replayed::Waiting;
@@ -303,7 +303,7 @@ impl Log {
             return false;
         }
 
-        // The SUB_ACK and the handshakes still take up outbox room, but are normally written by the time that the store
+        // The SUB_ACK and the handshakes still take up outbox capacity, but are normally written by the time that the store
         // answers. So a batch's first read asks for the full number of frames, unless the outbox is more than half
         // full, which suggests a slow reader. `replay_read` sends only those that fit by then.
         let is_first_read = allowance.is_none();
@@ -386,7 +386,7 @@ impl Log {
             Phase::Handshakes { .. } => return Replayed::Waiting,
         };
 
-        // Room may have shrunk during the read, so only the envelopes that still fit are pushed. The send is
+        // The outbox's capacity may have shrunk during the read, so only the envelopes that still fit are pushed. The send is
         // therefore not expected to fail, and the replay takes them as sent.
         let capacity = fx.capacity_on(member.conn, group_idx.stream_number());
         let fits = batch_len(&records, capacity, allowance);
@@ -413,7 +413,7 @@ impl Log {
         match phase {
             Phase::Backfill { head, .. } if may_continue && last < Some(head) => {
                 if let (Some(replay), Some(last)) = (member.session.replay(), last) {
-                    // The whole backfill is one batch, so it is limited to the room that its first page found.
+                    // The whole backfill is one batch, so it is limited to the capacity that its first page found.
                     replay.allowance = Some(left_after(allowance.unwrap_or(capacity), sent));
                     replay.phase = Phase::Backfill {
                         from_seq: last + 1,
@@ -507,7 +507,7 @@ impl Session {
 }
 
 /// Records the time if a replay or RECON answer has left less than a quarter of the outbox free. For a while,
-/// `fanout::hold_live` then lets a HANDSHAKE wait for room instead of having the connection closed as a slow reader.
+/// `fanout::hold_live` then lets a HANDSHAKE wait for capacity instead of having the connection closed as a slow reader.
 pub(super) fn note_outbox_filled(member: &mut Member<'_>, group: GroupIdx, env: &Env, fx: &mut dyn Effects) {
     if !fx.capacity_on(member.conn, group.stream_number()).is_quarter() {
         member.session.filled_at = Some(env.now.mono);

@@ -367,7 +367,7 @@ fn log(sum: &Collected) {
     }
 }
 
-/// Engine message between the collectors of a node's shards.
+/// A message between the collectors of a node's shards.
 pub(crate) enum Note {
     /// To shard 0: start a pass now.
     Request { listing: bool, reply: Reply<Collected> },

@@ -168,7 +168,7 @@ impl TenantPolicy {
         quota
     }
 
-    /// The write that stores the policy. The record exists only while they differ from the defaults.
+    /// The write that stores the policy. The record exists only while the policy differs from the defaults.
     pub(crate) fn record(&self) -> Write {
         if *self == Self::default() {
             records::remove(records::TENANT_POLICY.to_vec())

@@ -1,4 +1,4 @@
-//! Builds Weald's *engine message*, the messages that are posted to a shard, and hands arriving engine message to the component that it is
+//! Builds the messages that are posted to Weald on a shard, and hands each one that arrives to the component that it is
 //! for.
 
 use super::rows::fill_row;
@@ -33,29 +33,29 @@ impl EngineMessage {
         Posted::Reconfigure(config).into()
     }
 
-    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as engine message, with the shard to post it to. `reply` is
-    /// dropped without a call if the store fails, or if this node does not serve
+    /// [`set_restore_marker`](crate::weald::blob::set_restore_marker) as an engine message, with the shard to post it to.
+    /// `reply` is dropped without a call if the store fails, or if this node does not serve
     /// [`restore_marker_realm`](crate::weald::blob::restore_marker_realm).
     pub fn restore_marker(passes: u64, reply: Reply<()>) -> (usize, Self) {
         (0, Posted::SetRestoreMarker(passes, reply).into())
     }
 
-    /// Builds the engine message that tells the collector to delete expired records and media now. With `listing`, the pass also
-    /// lists the object store to find leftover objects. Returns the shard to post it to, and the engine message.
+    /// Builds the engine message that tells the collector to delete expired records and media now. With `listing`, the pass
+    /// also lists the object store to find leftover objects. Returns the shard to post it to, and the message.
     pub fn collect(listing: bool, reply: Reply<Collected>) -> (usize, Self) {
         (0, collector::Note::Request { listing, reply }.into())
     }
 
-    /// Builds the engine message that removes a device's wake registration, because the push gateway does not know the device's
-    /// `handle`. Returns the shard to post it to, and the engine message.
+    /// Builds the engine message that removes a device's wake registration, because the push gateway does not know the
+    /// device's `handle`. Returns the shard to post it to, and the message.
     pub fn forget_handle(realm: RealmId, handle: WakeHandle, shards: usize) -> (usize, Self) {
         let shard = shard_of(&realm, shards);
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Builds the engine message that reports `count` of a workspace's wakes as lost, because their queue was full or the push
-    /// gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
-    /// to post it to, and the engine message.
+    /// Builds the engine message that reports `count` of a workspace's wakes as lost, because their queue was full or the
+    /// push gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
+    /// to post it to, and the message.
     pub fn wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
         (
             shard_of(&realm, shards),
@@ -63,24 +63,24 @@ impl EngineMessage {
         )
     }
 
-    /// Builds the engine message that tells a shard to store its workspaces' changed usage totals. The first such engine message also opts
-    /// the shard in to keeping totals: from then on it stores them when it shuts down, and passes them on with a
+    /// Builds the engine message that tells a shard to store its workspaces' changed usage totals. The first such message
+    /// also opts the shard in to keeping totals: from then on it stores them when it shuts down, and passes them on with a
     /// workspace that another node takes over.
     ///
     /// `reply`, if there is one, is told whether all usage that the shard had counted when it got
-    /// the engine message is durable.
+    /// the message is durable.
     pub fn save_totals(reply: Option<Reply<bool>>) -> Self {
         Posted::SaveTotals(reply).into()
     }
 
     /// Adds `used` to a workspace's usage totals, on whichever node serves it. Returns the shard to post it to, and the
-    /// engine message.
+    /// message.
     pub fn used(realm: RealmId, used: Totals, shards: usize) -> (usize, Self) {
         (shard_of(&realm, shards), Posted::Used(realm, used).into())
     }
 
-    /// Builds the engine message that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
-    /// like a refusal of its own. Returns the shard to post it to, and the engine message.
+    /// Builds the engine message that reports a refusal at `limit` that happened outside the shards. The shard counts and
+    /// logs it like a refusal of its own. Returns the shard to post it to, and the message.
     pub fn refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
         let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
         (shard, Posted::Refused(realm, limit).into())

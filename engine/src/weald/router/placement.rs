@@ -136,7 +136,7 @@ impl Weald {
         }
     }
 
-    /// Defers the next load of the stopped realms until the store has answered their requests. Not every request id names
+    /// Defers the next load of the stopped realms until the store has answered their requests. Not every request names
     /// its realm, so the loads wait for all requests that are outstanding now, except the batches of other realms.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();

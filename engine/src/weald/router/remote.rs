@@ -1,7 +1,8 @@
-//! Calls to the node that serves a workspace, their replies, and the encoding of both ([`codec`]).
+//! RPCs to the node that serves a workspace, their replies, and the encoding of both ([`codec`]).
 //!
-//! Calls carry admission queries, JOIN and ACCESS requests, the search for a founder's workspace, late wakes, unsaved
-//! totals and the collector's orders. A call that is malformed, or names a realm that is not served here, gets an empty reply.
+//! RPCs carry admission queries, JOIN and ACCESS requests, the search for a founder's workspace, late wakes, unsaved
+//! totals and the collector's orders. An RPC that is malformed, or names a realm that is not served here, gets an empty
+//! reply.
 //!
 //! Fields and variants keep their numbers in all releases. A caller that expects a result takes an empty reply, or
 //! none, as a temporary failure.
@@ -65,7 +66,7 @@ fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
 }
 
 impl PendingRequests<Pending> {
-    /// Calls another node. `then` gets the reply, or why none came.
+    /// Sends an RPC to another node. `then` gets the reply, or why none came.
     pub(crate) fn call_node(
         &mut self,
         to: Destination,
@@ -150,14 +151,14 @@ impl PendingRequests<Pending> {
 }
 
 impl Weald {
-    /// Serves a call from another node. Returns `None`, without having answered, if the call is malformed or not for this
+    /// Serves an RPC from another node. Returns `None`, without having answered, if the RPC is malformed or not for this
     /// shard.
     pub(crate) fn on_called(&mut self, caller: Caller, bytes: &Bytes, fx: &mut dyn Effects) -> Option<()> {
         let origin = Origin::of_call(caller);
         let control = |request| Waiter::Remote { origin, request };
 
         // Admission queries and control requests yield a waiter, which answers once the realm is loaded. The other
-        // calls are dealt with in their arms. `PassEnded`, `Used` and `Wake` have no result, so their reply is empty
+        // RPCs are dealt with in their arms. `PassEnded`, `Used` and `Wake` have no result, so their reply is empty
         // even on success.
         let (realm, waiter) = match codec::decode(bytes, CALL_BYTES_MAX)? {
             Call::Admission { realm, device } => {

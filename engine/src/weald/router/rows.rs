@@ -13,8 +13,8 @@ use crate::weald::{Posted, Waiter};
 use drover_media::Calls;
 
 impl Row {
-    /// Builds the engine message that asks a shard for its figures for these rows of the operator's list of workspaces. The shard
-    /// fills them all in one turn. Post it to the shard that the rows' workspaces belong to.
+    /// Builds the engine message that asks a shard for its figures for these rows of the operator's list of workspaces. The
+    /// shard fills them all in one turn. Post it to the shard that the rows' workspaces belong to.
     pub fn engine_message(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> EngineMessage {
         Posted::Rows(rows, reply).into()
     }

@@ -1,5 +1,5 @@
-//! Routes the store's answers to the code that asked. Each request has a request id, under which a [`Pending`] says what to
-//! do with its answer; calls to other nodes and code hashes use the same request ids. An answer with an unknown request id is
+//! Routes the store's answers to the code that asked. Each request has an id, under which a [`Pending`] says what to
+//! do with its answer; RPCs and code hashes take their ids from the same table. An answer with an unknown id is
 //! ignored.
 
 use super::counting::Submitted;
@@ -52,7 +52,8 @@ impl Weald {
         // These frames are dispatched after this answer has been handled, which may be the one that they wait for.
         self.sessions.retry.append(&mut self.log.awaiting_rebuild);
 
-        // There are two tables of request ids: `self.pending` is the first, and `self.log.pending_requests` is the second.
+        // There are two tables of pending requests: `self.pending` is the first, and `self.log.pending_requests` is the
+        // second.
         if request_id.is_of_second() {
             self.log_stored(request_id, answer, fx);
             return;

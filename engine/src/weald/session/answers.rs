@@ -1,9 +1,9 @@
 //! Sends answers and errors in request order, and ends sessions (docs/protocol/frames.md).
 //!
 //! A reply goes straight to the outbox if nothing is ahead of it. Otherwise it joins the session's queue, whose front may
-//! wait for a commit or for room. A full outbox pauses the connection and starts the *stall timeout*: after 10 s without
-//! progress it is closed as a slow reader. Short of that, a session that ends with an error, or whose peer has stopped
-//! sending, is closed only once this queue is empty.
+//! wait for a commit or for outbox capacity. A full outbox pauses the connection and starts the *stall timeout*: after 10 s
+//! without progress it is closed as a slow reader. Short of that, a session that ends with an error, or whose peer has
+//! stopped sending, is closed only once this queue is empty.
 
 use super::Sessions;
 use crate::core::effects::{CloseHow, CloseReason};
@@ -59,7 +59,7 @@ struct Flushed {
     /// Fetched key packages whose reply is discarded because the peer is gone. They return to their device's stored
     /// packages.
     discarded: Vec<Arc<FetchedPackages>>,
-    /// The group of each HANDSHAKE that had waited among the replies for outbox room, and has now been sent.
+    /// The group of each HANDSHAKE that had waited among the replies for outbox capacity, and has now been sent.
     released: Vec<GroupIdx>,
 }
 
@@ -206,7 +206,7 @@ impl Sessions {
     fn after_flush(&mut self, conn: ConnId, progress: bool, fx: &mut dyn Effects) {
         let Some(session) = self.get_mut(conn) else { return };
         // Stop the timeout for slow readers. It keeps running only if no reply was sent just now and a replay of stored
-        // envelopes is still waiting for room in the outbox.
+        // envelopes is still waiting for capacity in the outbox.
         if progress || !matches!(session.waiting, Waiting::Replay(_)) {
             session.stalled_since = None;
         }

@@ -1,5 +1,6 @@
 //! Checks the frames that are control requests against their session, and hands them to [`control`](crate::weald::control).
-//! JOIN and ACCESS may be for a realm on another shard or node, so they and their responses can travel by engine message or as calls.
+//! JOIN and ACCESS may be for a realm on another shard or node, so they and their responses can travel as engine messages
+//! or as RPCs.
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;

@@ -1,6 +1,6 @@
 //! Connection deadlines, idle probes and periodic eviction (docs/protocol/session.md).
 //!
-//! A connection is closed if it does not authenticate in time, if a reply has waited too long for room in its outbox, or
+//! A connection is closed if it does not authenticate in time, if a reply has waited too long for capacity in its outbox, or
 //! if it stays silent after the ping that it gets when idle. One that was admitted by a *grant*, an invite's temporary
 //! admission, is checked every minute and evicted once that has ended, unless it is in the access set by then. The same
 //! tick starts the collector when it is due, and evicts index pages.
@@ -77,7 +77,7 @@ impl Weald {
         if let Some(since) = self.sessions.get_mut(conn).and_then(stalled)
             && now >= since + STALL_MS
         {
-            // The peer may have read too little for the transport to report room, so try once more.
+            // The peer may have read too little for the transport to report free capacity, so try once more.
             self.on_capacity(conn, fx);
             if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);

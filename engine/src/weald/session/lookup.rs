@@ -3,7 +3,7 @@
 //! has no owner is remembered only for the frame that asked. With the embedded store, memory has every name.
 //!
 //! The frame waits during the lookup and is then dispatched again. Owners of groups are cached; owners of tokens are not,
-//! since a token can be released. Lookups for *strangers*, connections that belong to no workspace, are limited per
+//! since a token can be released. Lookups for unauthenticated connections, which belong to no workspace yet, are limited per
 //! source and per shard.
 
 use super::Sessions;

@@ -82,7 +82,7 @@ impl Tenants {
                 self.handovers.unsent.push((id, used));
                 return;
             }
-            // This node owns the slot again. Add the usage directly, because a call, even to itself, needs the links
+            // This node owns the slot again. Add the usage directly, because an RPC, even to itself, needs the links
             // between nodes, and a node without a cluster secret has none.
             Owner::Here(_) => {
                 cx.tell(super::Notice::Used(id, used));
@@ -91,7 +91,7 @@ impl Tenants {
             Owner::There(_) => {}
         }
 
-        // The shard reports the slot as busy until the call has ended.
+        // The shard reports the slot as busy until the RPC has ended.
         *self.handovers.under_way.entry(slot).or_default() += 1;
         let name = id.0.clone();
         let call = Call::Used {

@@ -147,7 +147,7 @@ impl Operation for ChangePolicy {
                 realm.ledger.committed(quota_write.as_slice());
                 cx.tell(Notice::PolicyChanged(realm.index));
                 // The answer must show the change in force, so it waits until that notice has closed the connections
-                // that the new policy do not allow.
+                // that the new policy does not allow.
                 cx.afterwards(realm.index, move |tenants, realm, cx| {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {

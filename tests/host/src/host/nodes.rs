@@ -184,7 +184,7 @@ impl Host {
         self.out.cluster().forged = reply;
     }
 
-    /// What a shard replies to a call with these bytes.
+    /// What a shard replies to an RPC with these bytes.
     pub fn call_shard(&mut self, shard: usize, protocol: Protocol, request: Bytes) -> Bytes {
         let caller = self.out.cluster().add_call(Call {
             from: None,

@@ -1,4 +1,4 @@
-//! Carries out the shards' effects, and simulates the links between nodes. A forwarded connection or a call (a request
+//! Carries out the shards' effects, and simulates the links between nodes. A forwarded connection or an RPC (a request
 //! to another node) goes to the node that owns its slot in the sender's view of the cluster. It ends when the link
 //! between the two nodes does.
 
@@ -98,7 +98,7 @@ impl Io {
         self.links.cuts.iter().any(|cut| self.now_ms < cut.during.end)
     }
 
-    /// Ends the links from `from` to `to`, with their connections and calls, for `ms`. `None` stands for every process.
+    /// Ends the links from `from` to `to`, with their connections and RPCs, for `ms`. `None` stands for every process.
     pub(super) fn cut(&mut self, from: Option<usize>, to: Option<usize>, ms: u64) {
         let now_ms = self.now_ms;
         let during = now_ms..now_ms + ms;
@@ -184,7 +184,7 @@ impl Io {
         Some((process, (shard_key % self.plan.shards as u64) as usize))
     }
 
-    /// Sends those of the shard's waiting sessions and calls whose destination can be reached. The others keep waiting,
+    /// Sends those of the shard's waiting sessions and RPCs whose destination can be reached. The others keep waiting,
     /// and fail once `RETRY_MS` has passed. A session fails by being orphaned, which sends its client away to retry.
     pub(super) fn route(&mut self, from: At) {
         let (from_process, _) = from;
@@ -223,7 +223,7 @@ impl Io {
         }
     }
 
-    /// Passes the reply to the calling shard. Returns that shard's process, unless the call has already ended.
+    /// Passes the reply to the calling shard. Returns that shard's process, unless the RPC has already ended.
     fn end_call(&mut self, call: u64, reply: Result<Bytes, RpcError>) -> Option<usize> {
         let call = self.links.calls.remove(&call)?;
         self.post(call.from, Input::Replied(call.request_id, reply));
@@ -234,7 +234,7 @@ impl Io {
         self.end_call(call, Err(RpcError::Unknown));
     }
 
-    /// Fails a call that reached a node which does not serve its slot, and has the calling node reread the cluster map.
+    /// Fails an RPC that reached a node which does not serve its slot, and has the calling node reread the cluster map.
     pub(super) fn refuse_call(&mut self, call: u64) {
         if let Some(caller) = self.end_call(call, Err(RpcError::NotDelivered)) {
             self.refresh(caller);
@@ -261,7 +261,7 @@ impl Io {
         }
     }
 
-    /// Ends the connections and calls between two processes.
+    /// Ends the connections and RPCs between two processes.
     pub(super) fn sever(&mut self, a: usize, b: usize) {
         self.sever_where(|from, to| [(a, b), (b, a)].contains(&(from, to)));
     }

@@ -79,7 +79,7 @@ impl ShardEffects<'_> {
             conn.outbox.clear(keep_partial);
         }
         conn.phase = Phase::Closing;
-        // The engine no longer waits for room in this outbox.
+        // The engine no longer waits for capacity in this outbox.
         conn.watched = false;
         conn.inbox.clear();
         self.control(line, CLOSE_FRAME);

@@ -195,7 +195,7 @@ impl Host {
         self.after(50_001, 100_000, Scheduled::RelaySeesReset(line));
     }
 
-    /// Engine messages a shard. The engine message is lost if the process is down.
+    /// Posts a message to a shard. It is lost if the process is down.
     pub fn post(&mut self, shard: usize, engine_message: EngineMessage) {
         self.queue(shard, Queued::Posted(engine_message));
     }

@@ -81,7 +81,7 @@ pub(crate) struct Conn {
     pub(crate) inbox: VecDeque<Input>,
     /// Whether the relay has stopped reading the connection for now.
     pub(crate) paused: bool,
-    /// Whether the engine waits for room in the outbox.
+    /// Whether the engine waits for capacity in the outbox.
     pub(crate) watched: bool,
     /// Whether the outbox is to be written at the end of the turn.
     pub(crate) dirty: bool,
@@ -114,7 +114,7 @@ pub(crate) struct Net {
     pub(crate) migrating: VecDeque<Line>,
     /// Paused connections that may be read again.
     pub(crate) resumed: VecDeque<Line>,
-    /// Connections to report to the engine as having room in their outbox.
+    /// Connections to report to the engine as having capacity in their outbox.
     pub(crate) has_room: VecDeque<Line>,
     /// For each shard, the connections to write at the end of its turn.
     pub(crate) dirty: Vec<Vec<Line>>,
@@ -324,7 +324,7 @@ impl Net {
             moved = true;
         }
 
-        // An engine that waits for room is told once a quarter of the outbox is free. As in the real transport, it is
+        // An engine that waits for capacity is told once a quarter of the outbox is free. As in the real transport, it is
         // not told while the socket takes nothing.
         let is_stuck = !moved && !conn.outbox.is_empty();
         if conn.watched && !is_stuck && conn.outbox.capacity().is_quarter() {

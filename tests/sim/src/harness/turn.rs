@@ -156,7 +156,7 @@ impl World {
             // Each pass follows a call of the engine, whose result the model may want to check.
             self.scenario.engine_returned(&mut self.host);
             let net = &mut self.host.net;
-            // Only an open connection is reported as written or as having room. For `resumed`, `read` checks that.
+            // Only an open connection is reported as written or as having capacity. For `resumed`, `read` checks that.
             self.host.written.retain(|line| net.conns[*line].is_open());
             net.has_room.retain(|line| net.conns[*line].is_open());
 

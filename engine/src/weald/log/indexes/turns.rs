@@ -56,13 +56,13 @@ impl Turn {
 pub(crate) struct Turns {
     /// For each class, the turns that each workspace holds, and the next request of each load that waits.
     queues: [Shares<RealmIdx, (RequestId, Request)>; 2],
-    /// The turn of each load, under the request id of its request in flight. Every request is answered, so a turn ends even
+    /// The turn of each load, under the id of its request in flight. Every request is answered, so a turn ends even
     /// if its load has been forgotten.
     held: HashMap<RequestId, Turn>,
 }
 
 impl Turns {
-    /// Keeps a load's turn, if it has one, until its request with this request id is answered.
+    /// Keeps a load's turn, if it has one, until the request with this id is answered.
     pub(super) fn carry(&mut self, turn: Option<Turn>, request_id: RequestId) {
         if let Some(turn) = turn {
             self.held.insert(request_id, turn);

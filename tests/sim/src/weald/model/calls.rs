@@ -441,7 +441,7 @@ impl Calls {
         }
     }
 
-    // ---- each connection's media queue, the queue of MEDIA that waits to be written to it
+    // ---- each connection's media queue: the MEDIA that waits to be written to it
 
     /// Adds a MEDIA message to the model of the connection's media queue. `shed` is the number of older frames that the
     /// real queue dropped at this point, if known, and must match the model's number.
