@@ -285,7 +285,7 @@ impl Rules for Hub {
         self.awaiting_commit.remove(&conn);
     }
 
-    fn capacity(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
+    fn on_capacity(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
         self.writable.insert(conn);
     }
 
@@ -309,8 +309,8 @@ impl Rules for Hub {
         }
     }
 
-    fn posted(&mut self, now: Now, engine_message: EngineMessage, _: &mut dyn Effects) {
-        let old = match engine_message.open() {
+    fn posted(&mut self, now: Now, message: EngineMessage, _: &mut dyn Effects) {
+        let old = match message.open() {
             Posted::Trust(trust) => std::mem::replace(&mut self.trust, trust),
             Posted::Config(config) => {
                 self.config = config;

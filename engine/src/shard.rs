@@ -217,17 +217,17 @@ impl Shard {
             // After `Left` the peer sends no more but can still be answered. After `Closed` the connection is gone.
             Event::Left { conn } => self.with(self.speaks(conn), |r| r.left(now, conn, fx)),
             Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
-            Event::Capacity { conn } => self.with(self.speaks(conn), |r| r.capacity(now, conn, fx)),
+            Event::Capacity { conn } => self.with(self.speaks(conn), |r| r.on_capacity(now, conn, fx)),
             // Another thread has checked whether an invite code matches its hash.
             Event::Offloaded { request_id, matches } => {
                 self.with(request_id.protocol(), |r| {
                     r.offloaded(now, request_id, matches, fx)
                 });
             }
-            Event::Posted(engine_message) => self.with(engine_message.protocol(), |r| {
-                match engine_message.into_lock_request() {
+            Event::Posted(message) => self.with(message.protocol(), |r| {
+                match message.into_lock_request() {
                     // This is not a failure: every other message is the protocol's own.
-                    Err(engine_message) => r.posted(now, engine_message, fx),
+                    Err(message) => r.posted(now, message, fx),
                     // A lock keeps a realm out of memory while another thread writes to it. `EngineMessage::lock` carries a
                     // reply callback, and `EngineMessage::release` does not.
                     Ok(request) => match request.reply {

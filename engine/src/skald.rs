@@ -98,8 +98,8 @@ pub fn forget_token(
     token: String,
     shards: usize,
 ) -> (usize, EngineMessage) {
-    let engine_message = EngineMessage::new(PROTOCOL, Posted::ForgetToken(namespace, device, token));
-    (shard_of(&records::realm_of(&namespace), shards), engine_message)
+    let message = EngineMessage::new(PROTOCOL, Posted::ForgetToken(namespace, device, token));
+    (shard_of(&records::realm_of(&namespace), shards), message)
 }
 
 /// Skald's state on one shard.
@@ -285,7 +285,7 @@ impl Rules for Skald {
         self.router(now, fx).close(conn, End::Done);
     }
 
-    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn on_capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.router(now, fx).with_conn(conn, |namespace, cx| {
             match cx.pipe_end(conn).and_then(|end| end.peer) {
                 Some(sender) => {
@@ -312,8 +312,8 @@ impl Rules for Skald {
         }
     }
 
-    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
-        self.router(now, fx).posted(engine_message.open());
+    fn posted(&mut self, now: Now, message: EngineMessage, fx: &mut dyn Effects) {
+        self.router(now, fx).posted(message.open());
     }
 
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
@@ -357,8 +357,8 @@ impl Rules for Skald {
     }
 
     fn on_rpc(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
-        match remote::Call::decode(&request) {
-            Some(call) => self.router(now, fx).on_rpc(caller, call),
+        match remote::Rpc::decode(&request) {
+            Some(rpc) => self.router(now, fx).on_rpc(caller, rpc),
             None => fx.reply(caller, Bytes::new()),
         }
     }
@@ -371,7 +371,7 @@ impl Rules for Skald {
         _: &mut dyn Effects,
     ) {
         if let Some(Pending::RemoteSweep) = self.shard.pending_requests.redeem(request_id) {
-            self.shard.sweep.lister.call_done(now);
+            self.shard.sweep.lister.rpc_done(now);
         }
     }
 

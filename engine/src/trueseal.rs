@@ -175,10 +175,7 @@ impl TrueSeal {
             || !self.replies.is_empty()
             || self.recovery.is_due()
             || self.can_commit()
-            || self
-                .outgoing
-                .iter()
-                .any(|engine_message| !engine_message.is_empty())
+            || self.outgoing.iter().any(|message| !message.is_empty())
     }
 
     /// Counts and logs a store failure. For privacy, the line names no inbox, and is throttled so that the log does not
@@ -292,7 +289,7 @@ impl Rules for TrueSeal {
                 self.remote_pushes.remove(slot);
                 self.answer(origin, remote::outcome(reply));
             }
-            Some(Pending::RemoteSweep) => self.sweep.lister.call_done(now),
+            Some(Pending::RemoteSweep) => self.sweep.lister.rpc_done(now),
             _ => self.recovery.report("a reply without a call"),
         }
     }
@@ -315,7 +312,7 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn on_capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.written(now, conn, fx);
     }
 
@@ -344,13 +341,13 @@ impl Rules for TrueSeal {
         }
     }
 
-    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
+    fn posted(&mut self, now: Now, message: EngineMessage, fx: &mut dyn Effects) {
         let push::Transfer {
             pushes,
             outcomes,
             sweep,
             settings,
-        } = engine_message.open();
+        } = message.open();
         if let Some(config) = settings {
             self.config = config;
         }
@@ -390,13 +387,13 @@ impl Rules for TrueSeal {
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.commit(fx);
 
-        for (shard, engine_message) in self
+        for (shard, message) in self
             .outgoing
             .iter_mut()
             .enumerate()
-            .filter(|(_, engine_message)| !engine_message.is_empty())
+            .filter(|(_, message)| !message.is_empty())
         {
-            fx.post(shard, EngineMessage::new(PROTOCOL, mem::take(engine_message)));
+            fx.post(shard, EngineMessage::new(PROTOCOL, mem::take(message)));
         }
         for (caller, outcome) in mem::take(&mut self.replies) {
             fx.reply(caller, remote::reply(outcome));

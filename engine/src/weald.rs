@@ -314,7 +314,7 @@ pub(crate) enum Pending {
     /// A store request whose answer is passed to this callback.
     Then(Then<Answer>),
     /// An RPC to another node.
-    Call(Then<Result<Bytes, RpcError>>),
+    Rpc(Then<Result<Bytes, RpcError>>),
     /// An invite code that a worker thread is hashing, to check it for a JOIN.
     Code { realm: RealmIdx, check: CodeAttempt },
 }

@@ -129,13 +129,13 @@ impl Service for SkaldService {
         let post = relay.poster();
         let shards = self.shards.len();
         self.pusher.on_unregistered(move |notification| {
-            let (shard, engine_message) = skald::forget_token(
+            let (shard, message) = skald::forget_token(
                 notification.namespace,
                 notification.recipient,
                 notification.device.token,
                 shards,
             );
-            post(shard, engine_message);
+            post(shard, message);
         });
     }
 

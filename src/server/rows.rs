@@ -31,8 +31,8 @@ pub(super) async fn ask_shards(running: &Running, rows: Vec<Row>) -> anyhow::Res
             continue;
         }
         let (sender, answer) = oneshot::channel();
-        let engine_message = Row::engine_message(rows, Box::new(move |rows| drop(sender.send(rows))));
-        running.with_relay(|relay| relay.post(shard, engine_message));
+        let message = Row::message_for(rows, Box::new(move |rows| drop(sender.send(rows))));
+        running.with_relay(|relay| relay.post(shard, message));
         answers.push(answer);
     }
     for answer in answers {

@@ -269,11 +269,11 @@ impl Running {
     ) -> anyhow::Result<Mint> {
         let (minted, banner) = self.new_invite(realm, first).await?;
         let minted = minted.with_limits(limits);
-        let engine_message = |reply| {
-            Request::Create(Box::new(minted), reply).engine_message(realm.clone(), self.config.shards())
+        let build_message = |reply| {
+            Request::Create(Box::new(minted), reply).into_message(realm.clone(), self.config.shards())
         };
 
-        match self.post(TIMEOUT, engine_message).await? {
+        match self.post(TIMEOUT, build_message).await? {
             Ok(Some(_)) => Ok(Mint::Minted(banner)),
             Ok(None) => Ok(Mint::Existed),
             Err(_) => match self.store.cause() {
@@ -389,8 +389,8 @@ impl Running {
         realm: &RealmId,
         request: impl FnOnce(Answered<T>) -> Request,
     ) -> Result<T, Refused> {
-        let engine_message = |reply| request(reply).engine_message(realm.clone(), self.config.shards());
-        self.post(TIMEOUT, engine_message)
+        let build_message = |reply| request(reply).into_message(realm.clone(), self.config.shards());
+        self.post(TIMEOUT, build_message)
             .await
             .unwrap_or(Err(Refused::Unavailable))
     }
@@ -409,17 +409,17 @@ impl Running {
         }
     }
 
-    /// Sends a message to a shard, and waits up to `timeout` for the reply. The closure `engine_message` is given the reply
+    /// Sends a message to a shard, and waits up to `timeout` for the reply. The closure `build_message` is given the reply
     /// callback, and returns the shard's index and the message.
     pub(super) async fn post<T: Send + 'static>(
         &self,
         timeout: Duration,
-        engine_message: impl FnOnce(Reply<T>) -> (usize, EngineMessage),
+        build_message: impl FnOnce(Reply<T>) -> (usize, EngineMessage),
     ) -> anyhow::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        let (shard, engine_message) = engine_message(Box::new(move |answer| drop(sender.send(answer))));
+        let (shard, build_message) = build_message(Box::new(move |answer| drop(sender.send(answer))));
         if self
-            .with_relay(|relay| relay.post(shard, engine_message))
+            .with_relay(|relay| relay.post(shard, build_message))
             .is_none()
         {
             anyhow::bail!("the relay is not serving");
@@ -458,7 +458,7 @@ impl Running {
     /// Tells a workspace's shard that some of its wakes (push notifications) were lost, or that the push gateway does
     /// not know one of its devices' handles.
     pub(crate) fn pass_on(&self, notice: ringer::Notice) {
-        let (shard, message) = notice.engine_message(self.config.shards());
+        let (shard, message) = notice.into_message(self.config.shards());
         self.with_relay(|relay| relay.post(shard, message));
     }
 

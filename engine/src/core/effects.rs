@@ -211,7 +211,7 @@ impl<T: SingleNode> ClusterEffects for T {
     }
 
     fn rpc(&mut self, _: RequestId, _: Destination, _: Bytes) {
-        invariant::violated("a single node has called another");
+        invariant::violated("a single node has sent an RPC");
     }
 
     fn reply(&mut self, _: Caller, _: Bytes) {

@@ -83,7 +83,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         self.is_active = false;
     }
 
-    /// The time at which [`Self::next_page`] or [`Self::next_call`] has work, if any is scheduled.
+    /// The time at which [`Self::next_page`] or [`Self::next_rpc`] has work, if any is scheduled.
     pub(crate) fn next_due(&self) -> Option<MonoTime> {
         if !self.is_active {
             return None;
@@ -121,8 +121,8 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         self.share_done(now);
     }
 
-    /// A realm whose owning node is to be asked now to sweep it. Call [`Self::call_done`] when that request has ended.
-    pub(crate) fn next_call(&mut self) -> Option<Name> {
+    /// A realm whose owning node is to be asked now to sweep it. Call [`Self::rpc_done`] when that request has ended.
+    pub(crate) fn next_rpc(&mut self) -> Option<Name> {
         if !self.is_active || self.calls >= CALLS_MAX {
             return None;
         }
@@ -139,7 +139,7 @@ impl<Name, Cursor> Lister<Name, Cursor> {
     }
 
     /// Records that a sweep request to another node has ended. If it failed, its realm waits for the next sweep.
-    pub(crate) fn call_done(&mut self, now: Now) {
+    pub(crate) fn rpc_done(&mut self, now: Now) {
         self.calls -= 1;
         self.schedule(now);
     }

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_id_names_its_protocol_and_is_redeemed_once() {
+    fn a_request_id_names_its_protocol_and_is_answered_once() {
         let mut pending_requests = PendingRequests::new(Protocol(7));
         let [a, b] = ['a', 'b'].map(|purpose| pending_requests.issue(purpose));
         assert_eq!(b.protocol(), Protocol(7));

@@ -121,7 +121,7 @@ pub trait Rules: Send {
     }
 
     /// The outbox has capacity again, after [`watch_capacity`](crate::core::effects::ConnectionEffects::watch_capacity).
-    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
+    fn on_capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
     /// What was queued before [`watch_written`](crate::core::effects::ConnectionEffects::watch_written) has been handed to the kernel.
     fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
@@ -137,7 +137,7 @@ pub trait Rules: Send {
     fn arrived(&mut self, now: Now, conn: ConnId, migration: Migration, fx: &mut dyn Effects) {}
 
     /// A message from a shard or from another thread.
-    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {}
+    fn posted(&mut self, now: Now, message: EngineMessage, fx: &mut dyn Effects) {}
 
     // Only for a protocol whose realms the operator can list, restore or import while the relay runs.
     // -----------------------------------------------------------------------------------------------

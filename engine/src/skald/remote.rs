@@ -10,7 +10,7 @@ use drover_wire::skald::{Device, Login, NamespaceId, Role};
 use minicbor::bytes::ByteArray;
 use minicbor::{Decode, Encode};
 
-/// The largest encoded `Verified` or `Call` that is accepted from another node. It is twice the longest push token,
+/// The largest encoded `Verified` or `Rpc` that is accepted from another node. It is twice the longest push token,
 /// which is their only field of variable length.
 const BYTES_MAX: usize = 8 << 10;
 
@@ -149,7 +149,7 @@ impl Admission {
 
 /// A request to the owner of a namespace. Its reply, [`done`], has no content.
 #[derive(Encode, Decode)]
-pub(super) enum Call {
+pub(super) enum Rpc {
     /// Asks the owner to delete what has expired in this namespace.
     #[n(0)]
     Sweep(#[n(0)] Id),
@@ -165,7 +165,7 @@ pub(super) enum Call {
     },
 }
 
-impl Call {
+impl Rpc {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode(bytes, BYTES_MAX)
     }

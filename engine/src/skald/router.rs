@@ -6,7 +6,7 @@ use super::handshake::Admission;
 use super::load::Loading;
 use super::namespace::Namespace;
 use super::records::realm_of;
-use super::remote::{self, Call};
+use super::remote::{self, Rpc};
 use super::session::{End, Session, Stage};
 use super::{PROTOCOL, Posted, sweep};
 use crate::core::{
@@ -284,10 +284,10 @@ impl Router<'_> {
     }
 
     /// Handles a request of another node.
-    pub(super) fn on_rpc(&mut self, caller: Caller, call: Call) {
-        match call {
-            Call::Sweep(id) => self.submit(NamespaceId(*id), Job::Sweep(Some(caller))),
-            Call::ForgetToken {
+    pub(super) fn on_rpc(&mut self, caller: Caller, rpc: Rpc) {
+        match rpc {
+            Rpc::Sweep(id) => self.submit(NamespaceId(*id), Job::Sweep(Some(caller))),
+            Rpc::ForgetToken {
                 namespace,
                 device,
                 token,
@@ -309,14 +309,14 @@ impl Router<'_> {
             return;
         }
 
-        let call = Call::ForgetToken {
+        let rpc = Rpc::ForgetToken {
             namespace: namespace.0.into(),
             device: device.0.into(),
             token,
         };
         let request_id = cx.shard.pending_requests.issue(Pending::RemoteForgetToken);
         cx.fx
-            .rpc(request_id, Destination::owner(&realm), codec::encode(&call));
+            .rpc(request_id, Destination::owner(&realm), codec::encode(&rpc));
     }
 
     pub(super) fn stored(&mut self, pending: Pending, answer: Answer) {

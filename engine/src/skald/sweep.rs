@@ -4,7 +4,7 @@
 
 use super::context::{Context, Pending};
 use super::records::{REALM_PREFIX, namespace_of, realm_of};
-use super::remote::{self, Call};
+use super::remote::{self, Rpc};
 use super::{PROTOCOL, Posted};
 use crate::core::lister::{LISTER, Lister};
 use crate::core::{Caller, Destination, EngineMessage, Request, codec, shard_of};
@@ -56,9 +56,9 @@ pub(super) fn next(cx: &mut Context) -> Option<NamespaceId> {
         };
         cx.ask(Pending::List, request);
     }
-    while let Some(id) = cx.shard.sweep.lister.next_call() {
+    while let Some(id) = cx.shard.sweep.lister.next_rpc() {
         let request_id = cx.shard.pending_requests.issue(Pending::RemoteSweep);
-        let request = codec::encode(&Call::Sweep(id.0.into()));
+        let request = codec::encode(&Rpc::Sweep(id.0.into()));
         cx.fx.rpc(request_id, Destination::owner(&realm_of(&id)), request);
     }
 

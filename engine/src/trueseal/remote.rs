@@ -27,7 +27,7 @@ struct Forwarded {
 
 /// A request to the owner of an inbox.
 #[derive(Encode, Decode)]
-enum Call<'a> {
+enum Rpc<'a> {
     #[n(0)]
     Push {
         #[n(0)]
@@ -89,7 +89,7 @@ impl TrueSeal {
     /// Sends a push to the node that serves its inbox. Until the reply comes, the push still counts against the limits
     /// of its session and of this shard on unanswered pushes.
     pub(super) fn call_push(&mut self, push: Push, slot: Slot, fx: &mut dyn Effects) {
-        let request = codec::encode(&Call::Push {
+        let request = codec::encode(&Rpc::Push {
             recipient: push.recipient.0.into(),
             envelope: push.envelope[..].into(),
         });
@@ -102,7 +102,7 @@ impl TrueSeal {
 
     pub(super) fn call_sweep(&mut self, key: Key, fx: &mut dyn Effects) {
         let request_id = self.pending_requests.issue(Pending::RemoteSweep);
-        let request = Call::Sweep(key.0.into());
+        let request = Rpc::Sweep(key.0.into());
         fx.rpc(
             request_id,
             placement::destination(key, placement::slot_of(key)),
@@ -138,7 +138,7 @@ impl TrueSeal {
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, request: &Bytes, fx: &mut dyn Effects) {
         let is_mine = |key: &ByteArray<32>| self.config.shard_of(Key(**key)) == self.shard;
         match codec::decode(request, self.config.envelope_bytes_max + FIELDS_BYTES_MAX) {
-            Some(Call::Push { recipient, envelope }) if is_mine(&recipient) => {
+            Some(Rpc::Push { recipient, envelope }) if is_mine(&recipient) => {
                 if envelope.len() > self.config.envelope_bytes_max {
                     let refused = RefusedPush::new(Reason::TOO_LARGE, Cause::PushTooLarge);
                     fx.reply(caller, reply(Err(refused)));
@@ -166,7 +166,7 @@ impl TrueSeal {
                 };
                 self.admit(now, push, fx);
             }
-            Some(Call::Sweep(key)) if is_mine(&key) => {
+            Some(Rpc::Sweep(key)) if is_mine(&key) => {
                 // If the inbox has to be loaded first, the visit ends later, and `visited` replies.
                 let is_over = self.visit(now, Key(*key), Some(caller), fx);
                 if is_over {

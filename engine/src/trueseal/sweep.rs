@@ -61,7 +61,7 @@ impl TrueSeal {
             };
             self.pending_requests.request(Pending::Sweep, request, fx);
         }
-        while let Some(key) = self.sweep.lister.next_call() {
+        while let Some(key) = self.sweep.lister.next_rpc() {
             self.call_sweep(key, fx);
         }
     }
@@ -87,10 +87,10 @@ impl TrueSeal {
 
         // The lister waits for a `SweepNote::Done` from each shard that gets a share.
         let mut shards_told = 0;
-        for (engine_message, share) in self.outgoing.iter_mut().zip(shares) {
+        for (message, share) in self.outgoing.iter_mut().zip(shares) {
             if !share.is_empty() {
                 shards_told += 1;
-                engine_message.sweep.push(SweepNote::Share(share));
+                message.sweep.push(SweepNote::Share(share));
             }
         }
 

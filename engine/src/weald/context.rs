@@ -5,11 +5,11 @@
 //! [`Context`], as [`Step`]s. The shard carries them out in that order as soon as the part has returned, within the same
 //! event. Code that needs the result of a step is passed along with it, and is given the part's state again.
 
-pub(crate) mod call;
 pub(crate) mod charges;
 pub(crate) mod env;
 pub(crate) mod operation;
 pub(crate) mod origin;
+pub(crate) mod rpc;
 pub(crate) mod store_queue;
 
 use crate::core::outbox::Outbound;
@@ -18,12 +18,12 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
-use call::Call;
 use drover_storage::control::{DirectoryKey, Write};
 use drover_storage::{Partition, RealmId, StoreError};
 use env::Env;
 use operation::{Commit, Requester};
 use origin::{ControlResponse, Origin};
+use rpc::Rpc;
 use std::ops::Deref;
 
 /// The callback for an operator request. It is called once, on the shard's thread.
@@ -108,8 +108,8 @@ impl<'a, P: Part> Context<'a, P> {
     }
 
     /// Posts a message to a shard.
-    pub(crate) fn post(&mut self, shard: usize, engine_message: impl Into<EngineMessage> + 'static) {
-        self.effect(move |fx| fx.post(shard, engine_message.into()));
+    pub(crate) fn post(&mut self, shard: usize, message: impl Into<EngineMessage> + 'static) {
+        self.effect(move |fx| fx.post(shard, message.into()));
     }
 
     /// Answers the operator.
@@ -173,14 +173,14 @@ impl<'a, P: Part> Context<'a, P> {
     }
 
     /// Sends an RPC to another node. `then` gets the reply, or why none came.
-    pub(crate) fn call_node(
+    pub(crate) fn send_rpc(
         &mut self,
         to: Destination,
-        call: &Call<'_>,
+        rpc: &Rpc<'_>,
         then: impl FnOnce(&mut P, Result<Bytes, RpcError>, &mut Context<'_, P>) + Send + 'static,
     ) {
         self.steps
-            .push(Step::CallNode(to, codec::encode(call), Box::new(then)));
+            .push(Step::CallNode(to, codec::encode(rpc), Box::new(then)));
     }
 
     /// Adds a control operation to the end of the realm's queue. A realm runs one operation at a time.

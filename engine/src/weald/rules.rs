@@ -88,7 +88,7 @@ impl Rules for Weald {
         fx: &mut dyn Effects,
     ) {
         self.env.now = now;
-        if let Some(Pending::Call(then)) = self.pending.redeem(request_id) {
+        if let Some(Pending::Rpc(then)) = self.pending.redeem(request_id) {
             then(self, reply, fx);
         }
         self.settle(fx);
@@ -331,7 +331,7 @@ impl Rules for Weald {
     }
 
     fn written(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.capacity(now, conn, fx);
+        self.on_capacity(now, conn, fx);
     }
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
@@ -378,9 +378,9 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn on_capacity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.on_capacity(conn, fx);
+        self.use_capacity(conn, fx);
         self.settle(fx);
     }
 
@@ -405,9 +405,9 @@ impl Rules for Weald {
         self.settle(fx);
     }
 
-    fn posted(&mut self, now: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
+    fn posted(&mut self, now: Now, message: EngineMessage, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.on_engine_message(engine_message.open(), fx);
+        self.on_engine_message(message.open(), fx);
         self.settle(fx);
     }
 

@@ -30,7 +30,7 @@ pub(crate) mod request;
 pub mod rows;
 
 pub use crate::weald::realm::meter::Totals;
-pub use crate::weald::realm::tenant_policy::{ArchivedPolicy, LIMIT_MAX, Limit, State};
+pub use crate::weald::realm::tenant_policy::{ArchivedTenantPolicy, LIMIT_MAX, Limit, State};
 pub use blocking::exported::ExportedWorkspaces;
 pub use blocking::incarnations::Incarnations;
 pub use blocking::{allows_transfer, stored_id};
@@ -177,7 +177,7 @@ pub(crate) enum Notice {
     /// Add this usage to a workspace that is served here.
     Used(RealmId, Totals),
     /// The operator has changed the realm's state or limits. Close the connections that they no longer allow.
-    PolicyChanged(RealmIdx),
+    TenantPolicyChanged(RealmIdx),
     /// Drop the realm from memory.
     Drop(RealmIdx),
     /// Unload the realm if it was only *visited*: loaded for an operator's request or to add usage, not for a client.

@@ -91,8 +91,8 @@ impl Media {
     }
 
     fn finish(&mut self, (job, completion): (Job, Completion)) {
-        let (shard, engine_message) = completion.engine_message(self.objects.run(job));
-        self.w.post(shard, engine_message);
+        let (shard, message) = completion.into_message(self.objects.run(job));
+        self.w.post(shard, message);
         self.w.pump();
     }
 
@@ -482,9 +482,9 @@ fn an_upload_in_use_stays_alive() {
     let pass = m.later(16 * MINUTE_MS).w.begin_pass(Pass::Ordinary);
     let (job, completion) = m.jobs.try_recv().unwrap();
     let receiving = m.objects.as_directory().unwrap().upload(&id.part(2), 0, 1);
-    let (shard, engine_message) = completion.engine_message(m.objects.run(job));
+    let (shard, message) = completion.into_message(m.objects.run(job));
     drop(receiving);
-    m.w.post(shard, engine_message);
+    m.w.post(shard, message);
     m.run();
     assert_eq!(pass.try_recv().unwrap().multipart_aborted, 0);
 

@@ -249,8 +249,8 @@ fn the_directory_and_the_operator_follow_a_workspace() {
     assert!(w.directory.handoff(&realm).is_none());
     let commits = w.store.calls(Kind::Commit);
     assert!(w.report(&realm).is_none() && w.log(&realm).is_none());
-    let (shard, engine_message) = EngineMessage::forget_handle(realm.clone(), WakeHandle([1; 16]), 2);
-    w.post(shard, engine_message);
+    let (shard, message) = EngineMessage::forget_handle(realm.clone(), WakeHandle([1; 16]), 2);
+    w.post(shard, message);
     assert!(w.on_node(2).try_mint("ws:other", Mint::Later).is_none());
     assert_eq!(w.store.calls(Kind::Commit), commits);
 
@@ -319,8 +319,8 @@ fn a_takeover_loads_a_bounded_number_of_workspaces_at_once() {
     w.hold(Kind::Load);
     for realm in &realms {
         let reply = Box::new(|report: Result<_, _>| assert!(report.is_ok()));
-        let (shard, engine_message) = Request::Report(reply).engine_message(realm.clone(), 1);
-        w.post(shard, engine_message);
+        let (shard, message) = Request::Report(reply).into_message(realm.clone(), 1);
+        w.post(shard, message);
     }
     w.pump();
     assert_eq!(w.waiting(Kind::Load), 64);

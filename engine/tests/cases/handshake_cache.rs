@@ -87,10 +87,10 @@ fn a_log_that_does_not_fit_displaces_no_short_one_and_indexes_displace_both() {
 struct Importer<'a>(RefCell<&'a mut World>);
 
 impl Importer<'_> {
-    fn post(&self, realm: &RealmId, engine_message: EngineMessage) {
+    fn post(&self, realm: &RealmId, message: EngineMessage) {
         let mut w = self.0.borrow_mut();
         let shard = shard_of(realm, w.config.shards);
-        w.post(shard, engine_message);
+        w.post(shard, message);
         w.pump();
     }
 }

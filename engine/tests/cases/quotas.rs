@@ -43,9 +43,9 @@ impl Scene {
     fn order(&mut self, order: impl FnOnce(Answered<Tenant>) -> Request) -> Tenant {
         let (sender, receiver) = mpsc::channel();
         let reply = Box::new(move |answer| drop(sender.send(answer)));
-        let (shard, engine_message) =
-            order(reply).engine_message(self.workspace.minted.realm.clone(), self.world.config.shards);
-        self.world.post(shard, engine_message);
+        let (shard, message) =
+            order(reply).into_message(self.workspace.minted.realm.clone(), self.world.config.shards);
+        self.world.post(shard, message);
         self.world.pump();
         receiver.try_recv().unwrap().unwrap()
     }
@@ -64,7 +64,7 @@ impl Scene {
         let (sender, receiver) = mpsc::channel();
         let row = Row::of(&self.world.directory, self.workspace.minted.realm.clone());
         let reply = Box::new(move |rows| drop(sender.send(rows)));
-        self.world.post(0, Row::engine_message(vec![row], reply));
+        self.world.post(0, Row::message_for(vec![row], reply));
         self.world.pump();
 
         let mut rows: Vec<Row> = receiver.try_recv().unwrap();

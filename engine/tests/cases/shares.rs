@@ -45,8 +45,8 @@ impl Neighbours {
     fn refusals(&mut self, realm: &str) -> Vec<(&'static str, u64)> {
         let (sender, receiver) = mpsc::channel();
         let reply = Box::new(move |answer| drop(sender.send(answer)));
-        let (shard, engine_message) = Request::Show(reply).engine_message(RealmId(realm.into()), 1);
-        self.w.post(shard, engine_message);
+        let (shard, message) = Request::Show(reply).into_message(RealmId(realm.into()), 1);
+        self.w.post(shard, message);
         self.w.pump();
 
         let totals = receiver.try_recv().unwrap().unwrap().totals;

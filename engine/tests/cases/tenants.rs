@@ -37,8 +37,8 @@ pub(super) fn order(
 ) -> Result<Tenant, Refused> {
     let (sender, receiver) = mpsc::channel();
     let reply = Box::new(move |answer| drop(sender.send(answer)));
-    let (shard, engine_message) = order(reply).engine_message(one(), w.config.shards);
-    w.post(shard, engine_message);
+    let (shard, message) = order(reply).into_message(one(), w.config.shards);
+    w.post(shard, message);
     w.pump();
     receiver.try_recv().unwrap_or(Err(Refused::Unavailable))
 }

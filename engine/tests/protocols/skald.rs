@@ -363,7 +363,7 @@ fn the_owner_pushes_and_a_dead_token_is_forgotten_after_the_namespace_has_moved(
     assert_eq!(*relay.pushes.lock().unwrap(), [0, 2]);
 
     for request in malformed(&relay.nodes.crossed().requests[0]) {
-        assert!(relay.nodes.call_node(2, PROTOCOL, request).is_empty());
+        assert!(relay.nodes.send_rpc(2, PROTOCOL, request).is_empty());
     }
 }
 

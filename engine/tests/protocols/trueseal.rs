@@ -298,7 +298,7 @@ fn malformed_sessions_and_calls_are_refused() {
         assert!(nodes.close_code(conn).is_some());
     }
     for request in malformed(&nodes.crossed().requests[0]) {
-        assert!(nodes.call_node(0, PROTOCOL, request).is_empty());
+        assert!(nodes.send_rpc(0, PROTOCOL, request).is_empty());
     }
     // A node that is not the owner does not pass a session on.
     let conn = nodes.forward_to_node(2, PROTOCOL, nodes.crossed().sessions[0].clone());

@@ -310,7 +310,7 @@ impl Media {
             // that relay's store. The copy knows nothing of the objects that were uploaded or put to use after it was
             // made, and would delete them as garbage.
             if !may_delete && matches!(job, Job::Delete(_) | Job::DeleteIdleParts(_)) {
-                poster.post(completion.engine_message(Output::Failed));
+                poster.post(completion.into_message(Output::Failed));
                 return;
             }
 
@@ -321,12 +321,12 @@ impl Media {
                 media
                     .objects
                     .submit_prompt(tenant, job, move |output, has_unmoved| {
-                        let engine_message = if has_unmoved {
+                        let message = if has_unmoved {
                             completion.post_unmoved(output)
                         } else {
-                            completion.engine_message(output)
+                            completion.into_message(output)
                         };
-                        poster.post(engine_message);
+                        poster.post(message);
                     });
                 return;
             }
@@ -335,7 +335,7 @@ impl Media {
                 if let (Output::Url(url), Some(realm)) = (&mut output, completion.realm()) {
                     poster.use_own_hostname(url, realm);
                 }
-                poster.post(completion.engine_message(output));
+                poster.post(completion.into_message(output));
             });
         });
 
@@ -399,8 +399,8 @@ impl Media {
         self.post(EngineMessage::refused(realm, limit, self.shards));
     }
 
-    fn post(&self, (shard, engine_message): (usize, EngineMessage)) {
-        self.post.wait()(shard, engine_message);
+    fn post(&self, (shard, message): (usize, EngineMessage)) {
+        self.post.wait()(shard, message);
     }
 }
 

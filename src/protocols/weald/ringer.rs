@@ -87,7 +87,7 @@ pub(crate) enum Notice {
 impl Notice {
     /// Converts the notice to a message for the workspace's shard. Returns that shard's index and the message. `shards`
     /// is the number of shards.
-    pub(crate) fn engine_message(self, shards: usize) -> (usize, EngineMessage) {
+    pub(crate) fn into_message(self, shards: usize) -> (usize, EngineMessage) {
         match self {
             Self::UnknownHandle { realm, handle } => EngineMessage::forget_handle(realm, handle, shards),
             Self::Lost { realm, count } => EngineMessage::wakes_lost(realm, count, shards),

@@ -16,7 +16,7 @@ pub(crate) struct Node {
 }
 
 /// An RPC without a reply.
-pub(crate) struct Call {
+pub(crate) struct Rpc {
     /// The calling shard and its request id. `None` if the test has sent the RPC.
     pub from: Option<(usize, RequestId)>,
     pub to: usize,
@@ -36,7 +36,7 @@ pub struct Crossed {
 pub(crate) struct Cluster {
     pub nodes: Vec<Node>,
     pub database: Database,
-    pub calls: BTreeMap<u64, Call>,
+    pub calls: BTreeMap<u64, Rpc>,
     callers: u64,
     pub crossed: Crossed,
     /// Replaces every reply to a node.
@@ -115,10 +115,10 @@ impl Cluster {
         (!self.nodes[node].is_dead).then_some(node * shards_per_node + shard)
     }
 
-    pub(crate) fn add_call(&mut self, call: Call) -> Caller {
+    pub(crate) fn add_call(&mut self, rpc: Rpc) -> Caller {
         // All 64 bits must find their way back.
         self.callers += (1 << 32) + 1;
-        self.calls.insert(self.callers, call);
+        self.calls.insert(self.callers, rpc);
         self.crossed.calls_max = self.crossed.calls_max.max(self.calls.len());
         Caller(self.callers)
     }

@@ -1,7 +1,7 @@
 //! Everything outside the shards, and what their effects do to it. As in the transport, an effect never calls back into
 //! the engine: what results from it is queued for the host's turn.
 
-use crate::cluster::{Call, Cluster};
+use crate::cluster::{Cluster, Rpc};
 use crate::conn::{Conn, PING, Phase};
 use crate::store::Kind;
 use bytes::Bytes;
@@ -406,16 +406,16 @@ impl ClusterEffects for View<'_> {
         };
 
         let from = Some((self.me, request_id));
-        let caller = self.out.cluster().add_call(Call { from, to });
+        let caller = self.out.cluster().add_call(Rpc { from, to });
         self.out
             .send_to(to, FromPeer::RpcReceived(request_id.protocol(), caller, request));
     }
 
     fn reply(&mut self, caller: Caller, reply: Bytes) {
         let cluster = self.out.cluster();
-        let call = cluster.calls.remove(&caller.0).expect("one reply for each call");
-        assert_eq!(call.to, self.me, "a reply from another shard");
-        let Some((shard, request_id)) = call.from else {
+        let rpc = cluster.calls.remove(&caller.0).expect("one reply for each call");
+        assert_eq!(rpc.to, self.me, "a reply from another shard");
+        let Some((shard, request_id)) = rpc.from else {
             cluster.reply_to_test = Some(reply);
             return;
         };

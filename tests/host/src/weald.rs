@@ -191,8 +191,8 @@ impl World {
     }
 
     /// Posts a message to a shard, as the operator API does.
-    pub fn post(&mut self, shard: usize, engine_message: EngineMessage) {
-        self.host.post_to(self.node, shard, engine_message);
+    pub fn post(&mut self, shard: usize, message: EngineMessage) {
+        self.host.post_to(self.node, shard, message);
     }
 
     /// Applies the oldest waiting append, and answers it only after `meanwhile`.

@@ -96,8 +96,8 @@ impl World {
             Box::new(codes::minted(0).expect("a workspace").with_limits(&limits)),
             Box::new(|_| {}),
         );
-        let (shard, engine_message) = request.engine_message(codes::realm(0), host.plan.shards);
-        host.post(shard, engine_message);
+        let (shard, message) = request.into_message(codes::realm(0), host.plan.shards);
+        host.post(shard, message);
     }
 
     fn ask_usage(&mut self, host: &mut Host) {
@@ -107,9 +107,8 @@ impl World {
                 let _ = sender.send(tenant);
             }
         });
-        let (shard, engine_message) =
-            tenant::Request::Show(reply).engine_message(codes::realm(0), host.plan.shards);
-        host.post(shard, engine_message);
+        let (shard, message) = tenant::Request::Show(reply).into_message(codes::realm(0), host.plan.shards);
+        host.post(shard, message);
         self.shown = Some(receiver);
     }
 

@@ -1,8 +1,8 @@
 //! The time, settings and place in the cluster that all of Weald's components on a shard may read, and that only
 //! `Weald` itself changes.
 
-use super::call::NAME_BYTES_MAX;
 use super::origin::Origin;
+use super::rpc::NAME_BYTES_MAX;
 use crate::core::event::ConnId;
 use crate::core::refusal_log::{FIXED, RefusalLog};
 use crate::core::{Cause, LockReply, Now, Placement, shard_of};

@@ -180,12 +180,12 @@ impl TenantPolicy {
 
 /// The state and the limits that a workspace has in an archive.
 #[derive(Default)]
-pub struct ArchivedPolicy {
+pub struct ArchivedTenantPolicy {
     tenant_policy: TenantPolicy,
     media_limit: Option<Option<u64>>,
 }
 
-impl ArchivedPolicy {
+impl ArchivedTenantPolicy {
     /// Takes note of a record of the workspace's main partition.
     pub fn note(&mut self, key: &[u8], value: &[u8]) {
         match key {
@@ -235,7 +235,7 @@ mod tests {
 
     /// The record as releases up to 0.13.0 declare it.
     #[derive(Debug, PartialEq, Encode, Decode)]
-    struct EarlierPolicy {
+    struct EarlierTenantPolicy {
         #[n(0)]
         state: State,
         #[n(1)]
@@ -256,7 +256,7 @@ mod tests {
             devices: Some(3),
             ..TenantPolicy::default()
         };
-        let earlier: EarlierPolicy =
+        let earlier: EarlierTenantPolicy =
             records::get(&minicbor::to_vec(tenant_policy).expect("encodes")).expect("decodes");
 
         let rewritten: TenantPolicy =

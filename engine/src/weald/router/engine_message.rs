@@ -89,7 +89,7 @@ impl EngineMessage {
 
 impl Completion {
     /// The engine message that delivers `output`, and the shard to post it to.
-    pub fn engine_message(self, output: Output) -> (usize, EngineMessage) {
+    pub fn into_message(self, output: Output) -> (usize, EngineMessage) {
         (self.shard, Posted::Blob(self.request_id, output).into())
     }
 
@@ -99,14 +99,14 @@ impl Completion {
         self.unmoved != UnmovedUploads::Await
     }
 
-    /// Like [`Completion::engine_message`], for a job that has looked up the lengths of objects. Use it if one of them is an
+    /// Like [`Completion::into_message`], for a job that has looked up the lengths of objects. Use it if one of them is an
     /// upload that is still under its temporary key in the bucket. Unless the job was started with
     /// `UnmovedUploads::Accept`, it gets `Output::Done` in place of the lengths, which tells it that an upload has not
     /// been moved yet.
     pub fn post_unmoved(self, output: Output) -> (usize, EngineMessage) {
         match self.unmoved {
-            UnmovedUploads::Accept => self.engine_message(output),
-            UnmovedUploads::Await | UnmovedUploads::Report => self.engine_message(Output::Done),
+            UnmovedUploads::Accept => self.into_message(output),
+            UnmovedUploads::Await | UnmovedUploads::Report => self.into_message(Output::Done),
         }
     }
 }

@@ -78,7 +78,7 @@ impl Weald {
                     fx.read_for(&realm, request_id, request);
                 }
                 Step::MultiGet(partition, keys, then) => self.multi_get(&partition, keys, fx, on_part(then)),
-                Step::CallNode(to, call, then) => self.pending.call_node(to, call, fx, on_part(then)),
+                Step::CallNode(to, call, then) => self.pending.send_rpc(to, call, fx, on_part(then)),
                 Step::Enqueue(realm_idx, op) => self.enqueue(realm_idx, op, fx),
                 Step::Commit(realm_idx, commit, then) => {
                     self.commit(realm_idx, commit, fx, move |weald, fx| {
@@ -217,7 +217,7 @@ impl Routed for Tenants {
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),
             Notice::Used(id, used) => weald.while_loaded(&id, Waiter::Used(used), fx),
-            Notice::PolicyChanged(realm_idx) => {
+            Notice::TenantPolicyChanged(realm_idx) => {
                 if let Some(realm) = weald.realms.get_mut(realm_idx) {
                     realm.allowances.policy_changed();
                     for (conn, refusal) in weald.sessions.excess(realm, &weald.env) {

@@ -140,7 +140,7 @@ impl Weald {
     /// its realm, so the loads wait for all requests that are outstanding now, except the batches of other realms.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
-        let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
+        let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Rpc(_)));
         self.loads
             .unsettled
             .extend(requests.map(|(request_id, _)| request_id));

@@ -9,11 +9,11 @@
 
 use crate::core::wake::Category;
 use crate::core::{Caller, ConnId, Destination, Effects, PendingRequests, RpcError, codec};
-use crate::weald::context::call::owners_cause;
-use crate::weald::context::call::{
-    CALL_BYTES_MAX, Call, NAME_BYTES_MAX, decode_groups, decode_response, encode_groups,
-};
 use crate::weald::context::origin::Origin;
+use crate::weald::context::rpc::owners_cause;
+use crate::weald::context::rpc::{
+    NAME_BYTES_MAX, RPC_BYTES_MAX, Rpc, decode_groups, decode_response, encode_groups,
+};
 use crate::weald::control::Request;
 use crate::weald::objects::blob::operator::spend_restore_marker;
 use crate::weald::objects::collector::leader::pass_ended_elsewhere;
@@ -58,7 +58,7 @@ pub(crate) fn encode_verdict(verdict: Verdict) -> Bytes {
 }
 
 fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
-    let reply: VerdictReply<'_> = codec::decode(reply, CALL_BYTES_MAX)?;
+    let reply: VerdictReply<'_> = codec::decode(reply, RPC_BYTES_MAX)?;
     if reply.admission == Admission::Refused {
         return Some(Verdict::Refused(owners_cause(reply.cause)));
     }
@@ -67,15 +67,15 @@ fn decode_verdict(reply: &[u8]) -> Option<Verdict> {
 
 impl PendingRequests<Pending> {
     /// Sends an RPC to another node. `then` gets the reply, or why none came.
-    pub(crate) fn call_node(
+    pub(crate) fn send_rpc(
         &mut self,
         to: Destination,
-        call: Bytes,
+        rpc: Bytes,
         fx: &mut dyn Effects,
         then: impl FnOnce(&mut Weald, Result<Bytes, RpcError>, &mut dyn Effects) + Send + 'static,
     ) {
-        let request_id = self.issue(Pending::Call(Box::new(then)));
-        fx.rpc(request_id, to, call);
+        let request_id = self.issue(Pending::Rpc(Box::new(then)));
+        fx.rpc(request_id, to, rpc);
     }
 
     /// Asks the realm's owner whether it admits the connection's device.
@@ -86,14 +86,14 @@ impl PendingRequests<Pending> {
         device: PublicKey,
         fx: &mut dyn Effects,
     ) {
-        let call = Call::Admission {
+        let rpc = Rpc::Admission {
             realm: &realm.0,
             device: device.0.into(),
         };
         let asked = realm.clone();
-        self.call_node(
+        self.send_rpc(
             Destination::owner(&realm),
-            codec::encode(&call),
+            codec::encode(&rpc),
             fx,
             move |weald, reply, fx| {
                 let verdict = reply.ok().and_then(|reply| decode_verdict(&reply));
@@ -112,16 +112,16 @@ impl PendingRequests<Pending> {
     ) {
         let ids;
         let realm = &*id.0;
-        let call = match request {
-            Request::Join { source, body } => Call::Join {
+        let rpc = match request {
+            Request::Join { source, body } => Rpc::Join {
                 realm,
                 source,
                 body: body[..].into(),
             },
-            Request::Query => Call::Query { realm },
+            Request::Query => Rpc::Query { realm },
             Request::Publish { body, groups } => {
                 ids = encode_groups(groups);
-                Call::Publish {
+                Rpc::Publish {
                     realm,
                     body: body[..].into(),
                     groups: ids[..].into(),
@@ -129,9 +129,9 @@ impl PendingRequests<Pending> {
             }
         };
 
-        self.call_node(
+        self.send_rpc(
             Destination::owner(id),
-            codec::encode(&call),
+            codec::encode(&rpc),
             fx,
             move |weald, reply, fx| {
                 let response = reply.ok().and_then(|reply| decode_response(&reply));
@@ -142,11 +142,11 @@ impl PendingRequests<Pending> {
 
     /// Asks the node that now serves the realm to wake the realm's absent devices.
     pub(crate) fn call_wake(&mut self, realm: &RealmId, category: Category, fx: &mut dyn Effects) {
-        let call = Call::Wake {
+        let rpc = Rpc::Wake {
             realm: &realm.0,
             category: category.bit(),
         };
-        self.call_node(Destination::owner(realm), codec::encode(&call), fx, |_, _, _| {});
+        self.send_rpc(Destination::owner(realm), codec::encode(&rpc), fx, |_, _, _| {});
     }
 }
 
@@ -160,12 +160,12 @@ impl Weald {
         // Admission queries and control requests yield a waiter, which answers once the realm is loaded. The other
         // RPCs are dealt with in their arms. `PassEnded`, `Used` and `Wake` have no result, so their reply is empty
         // even on success.
-        let (realm, waiter) = match codec::decode(bytes, CALL_BYTES_MAX)? {
-            Call::Admission { realm, device } => {
+        let (realm, waiter) = match codec::decode(bytes, RPC_BYTES_MAX)? {
+            Rpc::Admission { realm, device } => {
                 let device = PublicKey(*device);
                 (realm, Waiter::AdmissionQuery { origin, device })
             }
-            Call::Join { realm, source, body } => {
+            Rpc::Join { realm, source, body } => {
                 if source.len() > NAME_BYTES_MAX {
                     return None;
                 }
@@ -173,13 +173,13 @@ impl Weald {
                 let body = bytes.slice_ref(body);
                 (realm, control(Request::Join { source, body }))
             }
-            Call::Query { realm } => (realm, control(Request::Query)),
-            Call::Publish { realm, body, groups } => {
+            Rpc::Query { realm } => (realm, control(Request::Query)),
+            Rpc::Publish { realm, body, groups } => {
                 let body = bytes.slice_ref(body);
                 let groups = decode_groups(groups)?;
                 (realm, control(Request::Publish { body, groups }))
             }
-            Call::Founding { device } => {
+            Rpc::Founding { device } => {
                 let asker = Asker::Node(caller);
                 let device = PublicKey(*device);
                 self.sessions
@@ -187,7 +187,7 @@ impl Weald {
                     .asked(asker, device, &mut self.pending, &self.env, fx);
                 return Some(());
             }
-            Call::Sweep { realm, depth } => {
+            Rpc::Sweep { realm, depth } => {
                 let realm = self.env.own_realm(realm)?;
                 let asker = orders::Asker::Node(caller);
                 self.run(fx, |collector: &mut Collector, cx| {
@@ -197,7 +197,7 @@ impl Weald {
             }
             // The marker counts the collector passes that must still keep objects without a record after a restore.
             // Only the node that owns it may decrement it.
-            Call::SpendRestoreMarker => {
+            Rpc::SpendRestoreMarker => {
                 self.run(fx, |_: &mut Collector, cx| {
                     spend_restore_marker(cx, move |_, was_set, cx| {
                         cx.effect(move |fx| fx.reply(caller, codec::encode(&was_set)))
@@ -205,18 +205,18 @@ impl Weald {
                 });
                 return Some(());
             }
-            Call::PassEnded => {
+            Rpc::PassEnded => {
                 pass_ended_elsewhere(&self.env);
                 fx.reply(caller, Bytes::new());
                 return Some(());
             }
-            Call::Used { realm, totals } => {
+            Rpc::Used { realm, totals } => {
                 // If the realm is not in memory, it is loaded to add the totals, and then unloaded again.
                 self.while_loaded(&self.env.own_realm(realm)?, Waiter::Used(totals), fx);
                 fx.reply(caller, Bytes::new());
                 return Some(());
             }
-            Call::Wake { realm, category } => {
+            Rpc::Wake { realm, category } => {
                 // Another node passes on a wake only after a commit, and voice calls are never stored.
                 let stored_categories = [Category::Message, Category::Handshake];
                 let category = stored_categories

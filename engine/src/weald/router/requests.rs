@@ -9,7 +9,7 @@ use drover_storage::RealmId;
 
 impl Request {
     /// The engine message that takes this request to a workspace, and the shard to post it to.
-    pub fn engine_message(self, realm: RealmId, shards: usize) -> (usize, EngineMessage) {
+    pub fn into_message(self, realm: RealmId, shards: usize) -> (usize, EngineMessage) {
         (shard_of(&realm, shards), Posted::Operator(realm, self).into())
     }
 }

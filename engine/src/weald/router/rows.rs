@@ -15,7 +15,7 @@ use drover_media::Calls;
 impl Row {
     /// Builds the engine message that asks a shard for its figures for these rows of the operator's list of workspaces. The
     /// shard fills them all in one turn. Post it to the shard that the rows' workspaces belong to.
-    pub fn engine_message(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> EngineMessage {
+    pub fn message_for(rows: Vec<Self>, reply: Reply<Vec<Self>>) -> EngineMessage {
         Posted::Rows(rows, reply).into()
     }
 }

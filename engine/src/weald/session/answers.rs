@@ -364,7 +364,7 @@ impl Weald {
     }
 
     /// Continues a connection's replies and its replay when its outbox has room again.
-    pub(crate) fn on_capacity(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+    pub(crate) fn use_capacity(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         self.flush_replies(conn, fx);
         let replaying = self
             .sessions

@@ -78,7 +78,7 @@ impl Weald {
             && now >= since + STALL_MS
         {
             // The peer may have read too little for the transport to report free capacity, so try once more.
-            self.on_capacity(conn, fx);
+            self.use_capacity(conn, fx);
             if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
                 // The transport flushes for a few seconds at most, so this peer cannot hold the connection open.

@@ -7,8 +7,8 @@
 use super::Sessions;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
 use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
-use crate::weald::context::call::{NAME_BYTES_MAX, decode_groups, encode_groups};
 use crate::weald::context::env::Env;
+use crate::weald::context::rpc::{NAME_BYTES_MAX, decode_groups, encode_groups};
 use crate::weald::limits::JOIN_PER_MINUTE;
 use crate::weald::refusal::Refusal;
 use crate::weald::{Weald, message};

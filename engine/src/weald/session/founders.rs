@@ -9,8 +9,8 @@
 
 use super::lookup::Charge;
 use crate::core::{Answer, Caller, ConnId, Destination, Effects, PendingRequests, Request, codec, shard_of};
-use crate::weald::context::call::{Call, NAME_BYTES_MAX};
 use crate::weald::context::env::Env;
+use crate::weald::context::rpc::{NAME_BYTES_MAX, Rpc};
 use crate::weald::realm::loads::RealmIo;
 use crate::weald::realm::records;
 use crate::weald::refusal::Refusal;
@@ -150,13 +150,13 @@ impl Weald {
             Note::Ask(Asker::Shard(self.env.shard, number), device),
             fx,
         );
-        let call = Call::Founding {
+        let rpc = Rpc::Founding {
             device: device.0.into(),
         };
         for peer in peers {
-            self.pending.call_node(
+            self.pending.send_rpc(
                 Destination::Node(peer),
-                codec::encode(&call),
+                codec::encode(&rpc),
                 fx,
                 move |weald, reply, fx| {
                     // A node that cannot be reached counts as having searched no slot. Unless the other answers settle

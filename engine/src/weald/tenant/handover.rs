@@ -7,7 +7,7 @@
 use super::Tenants;
 use crate::core::{Destination, RpcError};
 use crate::weald::context::Context;
-use crate::weald::context::call::Call;
+use crate::weald::context::rpc::Rpc;
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Totals;
@@ -94,11 +94,11 @@ impl Tenants {
         // The shard reports the slot as busy until the RPC has ended.
         *self.handovers.under_way.entry(slot).or_default() += 1;
         let name = id.0.clone();
-        let call = Call::Used {
+        let rpc = Rpc::Used {
             realm: &name,
             totals: used,
         };
-        cx.call_node(Destination::owner(&id), &call, move |tenants, reply, cx| {
+        cx.send_rpc(Destination::owner(&id), &rpc, move |tenants, reply, cx| {
             tenants.handovers.call_ended(slot);
             if reply == Err(RpcError::NotDelivered) && attempt < ATTEMPTS_MAX {
                 tenants.attempt_handover(id, used, attempt + 1, cx);

@@ -58,7 +58,7 @@ impl Tenants {
         let is_deleting = realm.tenant_policy.state == State::Deleting;
         match request {
             Request::Change(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
-            Request::Change(change, reply) => cx.enqueue(realm.index, ChangePolicy { change, reply }),
+            Request::Change(change, reply) => cx.enqueue(realm.index, ChangeTenantPolicy { change, reply }),
             Request::ReplaceInvite(_, reply) if is_deleting => cx.reply(reply, Err(Refused::Deleting)),
             Request::ReplaceInvite(minted, reply) => cx.enqueue(realm.index, ReplaceInvite { minted, reply }),
             Request::SetQuota(limit, reply) => cx.enqueue(realm.index, SetQuota { limit, reply }),
@@ -67,7 +67,7 @@ impl Tenants {
                     state: Some(State::Deleting),
                     limits: Vec::new(),
                 };
-                cx.enqueue(realm.index, ChangePolicy { change, reply });
+                cx.enqueue(realm.index, ChangeTenantPolicy { change, reply });
             }
             Request::Free(reply) if is_deleting => self.free(realm, reply, cx),
             Request::Free(reply) => cx.reply(reply, Err(Refused::Unavailable)),
@@ -110,12 +110,12 @@ impl Tenants {
 }
 
 /// The operation that applies the operator's [`Change`] of state or limits, in the realm's queue.
-struct ChangePolicy {
+struct ChangeTenantPolicy {
     change: Change,
     reply: Answered<Tenant>,
 }
 
-impl Operation for ChangePolicy {
+impl Operation for ChangeTenantPolicy {
     type Part = Tenants;
 
     fn requester(&self) -> Requester {
@@ -145,7 +145,7 @@ impl Operation for ChangePolicy {
             move |_, realm, cx| {
                 realm.tenant_policy = tenant_policy;
                 realm.ledger.committed(quota_write.as_slice());
-                cx.tell(Notice::PolicyChanged(realm.index));
+                cx.tell(Notice::TenantPolicyChanged(realm.index));
                 // The answer must show the change in force, so it waits until that notice has closed the connections
                 // that the new policy does not allow.
                 cx.afterwards(realm.index, move |tenants, realm, cx| {

@@ -224,9 +224,8 @@ fn only_its_owner_writes_the_restore_marker() {
     w.assign(&restore_marker_realm(), 1);
     for node in 0..3 {
         let (sender, receiver) = channel();
-        let (shard, engine_message) =
-            EngineMessage::restore_marker(2, Box::new(move |()| sender.send(()).unwrap()));
-        w.on_node(node).post(shard, engine_message);
+        let (shard, message) = EngineMessage::restore_marker(2, Box::new(move |()| sender.send(()).unwrap()));
+        w.on_node(node).post(shard, message);
         w.pump();
         assert_eq!(receiver.try_recv().is_ok(), node == 1);
     }
@@ -244,9 +243,9 @@ fn a_quota_is_set_by_the_owner_even_if_it_has_not_seen_the_workspace() {
         for node in 0..3 {
             let (sender, receiver) = channel();
             let reply = Box::new(move |usage| sender.send(usage).unwrap());
-            let (shard, engine_message) =
-                Request::SetQuota(Some(5), reply).engine_message(realm.clone(), m.w.config.shards);
-            m.w.on_node(node).post(shard, engine_message);
+            let (shard, message) =
+                Request::SetQuota(Some(5), reply).into_message(realm.clone(), m.w.config.shards);
+            m.w.on_node(node).post(shard, message);
             m.w.pump();
             let reserved = receiver
                 .try_recv()

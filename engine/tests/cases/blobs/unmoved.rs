@@ -13,8 +13,8 @@ impl Media {
         m.w.push(m.c, manifest);
         m.w.pump();
         let (job, completion) = m.jobs.try_recv().unwrap();
-        let (shard, engine_message) = completion.post_unmoved(m.objects.run(job));
-        m.w.post(shard, engine_message);
+        let (shard, message) = completion.post_unmoved(m.objects.run(job));
+        m.w.post(shard, message);
         m.w.pump();
         let wait = m.jobs.try_recv().unwrap();
         assert!(!wait.1.is_prompt() && m.w.got(m.c).is_empty());

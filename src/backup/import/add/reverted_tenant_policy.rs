@@ -6,7 +6,7 @@ use crate::protocols::weald::inspect::Question;
 use crate::server::remote::ask_as_operator;
 use crate::server::transfer::describe;
 use drover_client::internal::operator::Request;
-use drover_engine::weald::tenant::{ArchivedPolicy, Limit};
+use drover_engine::weald::tenant::{ArchivedTenantPolicy, Limit};
 use drover_storage::{RealmId, Store};
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ pub(super) fn warn(
     config: &Config,
     store: Option<&dyn Store>,
     realm: &RealmId,
-    archived: &ArchivedPolicy,
+    archived: &ArchivedTenantPolicy,
     reporter: &dyn Reporter,
 ) {
     let workspace = describe(realm);

@@ -5,7 +5,7 @@ use crate::backup::relay_watch::WatchedFile;
 use crate::server::transfer::Tenant;
 use drover_engine::trueseal::blocking::FLOOR_REALM;
 use drover_engine::weald::removal::DELETING;
-use drover_engine::weald::tenant::ArchivedPolicy;
+use drover_engine::weald::tenant::ArchivedTenantPolicy;
 use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named, streams_of};
 use drover_engine::weald::workspace_name;
 use drover_engine::{skald, trueseal};
@@ -113,7 +113,7 @@ pub(super) struct Sorter<'a> {
     /// The workspaces that `--replace-workspace` selects. An empty set means that the import takes all tenants.
     wanted: BTreeSet<RealmId>,
     /// The state and the limits that those workspaces have in the source.
-    pub(super) tenant_policy: BTreeMap<RealmId, ArchivedPolicy>,
+    pub(super) tenant_policy: BTreeMap<RealmId, ArchivedTenantPolicy>,
     realms: BTreeMap<RealmId, TenantExtents>,
     streams: Vec<StreamExtent>,
     unfinished_inboxes: BTreeSet<Stream>,
@@ -154,7 +154,7 @@ impl<'a> Sorter<'a> {
             bytes: 0,
             tenant_policy: wanted
                 .iter()
-                .map(|realm| (realm.clone(), ArchivedPolicy::default()))
+                .map(|realm| (realm.clone(), ArchivedTenantPolicy::default()))
                 .collect(),
             wanted,
             realms: BTreeMap::new(),

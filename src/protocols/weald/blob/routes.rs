@@ -86,7 +86,7 @@ async fn quota(State(media): State<Arc<Media>>, body: Bytes) -> Result<Json<Valu
 
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let request = Request::SetQuota(limit_bytes, Box::new(|usage| _ = sender.send(usage)));
-    media.post(request.engine_message(realm, media.shards));
+    media.post(request.into_message(realm, media.shards));
     let usage = receiver.await.ok().and_then(Result::ok).ok_or_else(no_database)?;
 
     Ok(body.reply(json!({

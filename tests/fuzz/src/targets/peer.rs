@@ -81,7 +81,7 @@ pub fn run(input: &[u8]) {
     allocation::within("a peer's message", HEAP_BYTES + 64 * input.len(), || {
         let (mut nodes, input) = (Host::cluster(1, 1, |_, _| shard()), Bytes::copy_from_slice(input));
         for protocol in [skald::PROTOCOL, trueseal::PROTOCOL, federation::PROTOCOL] {
-            nodes.call_node(0, protocol, input.clone());
+            nodes.send_rpc(0, protocol, input.clone());
             nodes.forward_to_node(0, protocol, input.clone());
         }
         nodes.hand_over_all(0, 0);

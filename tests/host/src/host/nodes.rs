@@ -1,7 +1,7 @@
 //! Several nodes over one store. The test plays the membership.
 
 use super::{Host, StoreUse};
-use crate::cluster::{Call, Cluster, Crossed};
+use crate::cluster::{Cluster, Crossed, Rpc};
 use crate::conn::{C, Conn, Phase};
 use crate::outside::{FromPeer, Outside, ShardEvent};
 use crate::store::Store;
@@ -186,7 +186,7 @@ impl Host {
 
     /// What a shard replies to an RPC with these bytes.
     pub fn call_shard(&mut self, shard: usize, protocol: Protocol, request: Bytes) -> Bytes {
-        let caller = self.out.cluster().add_call(Call {
+        let caller = self.out.cluster().add_call(Rpc {
             from: None,
             to: shard,
         });
@@ -199,7 +199,7 @@ impl Host {
     }
 
     /// Like [`Host::call_shard`], for the node's first shard.
-    pub fn call_node(&mut self, node: usize, protocol: Protocol, request: Bytes) -> Bytes {
+    pub fn send_rpc(&mut self, node: usize, protocol: Protocol, request: Bytes) -> Bytes {
         self.call_shard(self.out.shards_of(node).start, protocol, request)
     }
 

@@ -148,9 +148,9 @@ impl Host {
     }
 
     /// Posts a message to a shard of a node, as the operator API does. It is delivered in the next turn.
-    pub fn post_to(&mut self, node: usize, shard: usize, engine_message: EngineMessage) {
+    pub fn post_to(&mut self, node: usize, shard: usize, message: EngineMessage) {
         let shard = self.out.shards_of(node).start + shard;
-        self.out.letters[shard].push_back(ShardEvent::Posted(engine_message));
+        self.out.letters[shard].push_back(ShardEvent::Posted(message));
     }
 
     pub fn letters(&self, shard: usize) -> usize {

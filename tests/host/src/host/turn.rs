@@ -102,7 +102,7 @@ impl Host {
 
     pub(super) fn letter(&mut self, shard: usize, letter: ShardEvent) {
         match letter {
-            ShardEvent::Posted(engine_message) => self.handle(shard, Event::Posted(engine_message)),
+            ShardEvent::Posted(message) => self.handle(shard, Event::Posted(message)),
             ShardEvent::FromPeer(event) => self.receive(shard, event),
             ShardEvent::Migration(at, session) => {
                 let id = self.out.attach(at, shard);

@@ -18,8 +18,8 @@ impl World {
     pub fn begin_pass(&mut self, pass: Pass) -> Receiver<Collected> {
         let (sender, receiver) = channel();
         let reply = Box::new(move |collected| _ = sender.send(collected));
-        let (shard, engine_message) = EngineMessage::collect(pass == Pass::Listing, reply);
-        self.post(shard, engine_message);
+        let (shard, message) = EngineMessage::collect(pass == Pass::Listing, reply);
+        self.post(shard, message);
         self.pump();
         receiver
     }

@@ -525,7 +525,7 @@ impl World {
             Box::new(minted),
             Box::new(move |o| *told.lock().unwrap() = Some(o)),
         );
-        let (shard, message) = request.engine_message(realm.clone(), self.config.shards);
+        let (shard, message) = request.into_message(realm.clone(), self.config.shards);
         self.post(shard, message);
         self.pump();
         match outcome.lock().unwrap().take() {
@@ -542,7 +542,7 @@ impl World {
         let report = Arc::new(Mutex::new(None));
         let told = report.clone();
         let request = Request::Report(Box::new(move |r| *told.lock().unwrap() = Some(r)));
-        let (shard, message) = request.engine_message(realm.clone(), self.config.shards);
+        let (shard, message) = request.into_message(realm.clone(), self.config.shards);
         self.post(shard, message);
         self.pump();
         let report = report.lock().unwrap().take();
@@ -553,7 +553,7 @@ impl World {
         let log = Arc::new(Mutex::new(None));
         let told = log.clone();
         let request = Request::Log(Box::new(move |l| *told.lock().unwrap() = Some(l)));
-        let (shard, message) = request.engine_message(realm.clone(), self.config.shards);
+        let (shard, message) = request.into_message(realm.clone(), self.config.shards);
         self.post(shard, message);
         self.pump();
         let log = log.lock().unwrap().take();

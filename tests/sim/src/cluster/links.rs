@@ -37,7 +37,7 @@ pub(super) fn conn_id(line: Line) -> ConnId {
 
 enum Cargo {
     Session(Line),
-    Call(RequestId),
+    Rpc(RequestId),
 }
 
 /// A forwarded session, or a request to another node, that waits until its destination can be reached.
@@ -49,7 +49,7 @@ pub(super) struct Route {
 }
 
 /// A request from one node to another that has been sent and awaits its reply.
-struct Call {
+struct Rpc {
     from: At,
     request_id: RequestId,
     to: usize,
@@ -57,7 +57,7 @@ struct Call {
 
 #[derive(Default)]
 pub(super) struct Links {
-    calls: BTreeMap<u64, Call>,
+    calls: BTreeMap<u64, Rpc>,
     last_call_id: u64,
     cuts: Vec<Cut>,
 }
@@ -194,29 +194,29 @@ impl Io {
                 (_, &Cargo::Session(line)) if !self.conns[line].is_forwarded => {}
                 (None, _) if self.now_ms < route.until_ms => self.shard(from).routes.push(route),
                 (None, &Cargo::Session(line)) => self.close_for_retry(line),
-                (None, &Cargo::Call(request_id)) => {
+                (None, &Cargo::Rpc(request_id)) => {
                     self.post(from, Input::Replied(request_id, Err(RpcError::NotDelivered)))
                 }
                 (Some(to @ (to_process, _)), &Cargo::Session(line)) => {
                     self.conns[line].owner = Some(to_process);
                     self.post(to, Input::Joined(line, route.to, route.bytes));
                 }
-                (Some(to @ (to_process, _)), &Cargo::Call(request_id)) => {
+                (Some(to @ (to_process, _)), &Cargo::Rpc(request_id)) => {
                     self.links.last_call_id += 1;
-                    let call = self.links.last_call_id;
+                    let rpc = self.links.last_call_id;
                     self.links.calls.insert(
-                        call,
-                        Call {
+                        rpc,
+                        Rpc {
                             from,
                             request_id,
                             to: to_process,
                         },
                     );
                     self.coverage.add("calls", 1);
-                    self.after(CALL_MS, Event::CallExpires(call));
+                    self.after(CALL_MS, Event::CallExpires(rpc));
                     self.post(
                         to,
-                        Input::RpcReceived(request_id.protocol(), Caller(call), route.to, route.bytes),
+                        Input::RpcReceived(request_id.protocol(), Caller(rpc), route.to, route.bytes),
                     );
                 }
             }
@@ -224,19 +224,19 @@ impl Io {
     }
 
     /// Passes the reply to the calling shard. Returns that shard's process, unless the RPC has already ended.
-    fn end_call(&mut self, call: u64, reply: Result<Bytes, RpcError>) -> Option<usize> {
-        let call = self.links.calls.remove(&call)?;
-        self.post(call.from, Input::Replied(call.request_id, reply));
-        Some(call.from.0)
+    fn end_call(&mut self, rpc: u64, reply: Result<Bytes, RpcError>) -> Option<usize> {
+        let rpc = self.links.calls.remove(&rpc)?;
+        self.post(rpc.from, Input::Replied(rpc.request_id, reply));
+        Some(rpc.from.0)
     }
 
-    pub(super) fn abandon_call(&mut self, call: u64) {
-        self.end_call(call, Err(RpcError::Unknown));
+    pub(super) fn abandon_call(&mut self, rpc: u64) {
+        self.end_call(rpc, Err(RpcError::Unknown));
     }
 
     /// Fails an RPC that reached a node which does not serve its slot, and has the calling node reread the cluster map.
-    pub(super) fn refuse_call(&mut self, call: u64) {
-        if let Some(caller) = self.end_call(call, Err(RpcError::NotDelivered)) {
+    pub(super) fn refuse_call(&mut self, rpc: u64) {
+        if let Some(caller) = self.end_call(rpc, Err(RpcError::NotDelivered)) {
             self.refresh(caller);
         }
     }
@@ -279,9 +279,9 @@ impl Io {
             .links
             .calls
             .iter()
-            .filter(|(_, call)| crosses(call.from.0, call.to));
-        for call in Vec::from_iter(calls.map(|(number, _)| *number)) {
-            self.abandon_call(call);
+            .filter(|(_, rpc)| crosses(rpc.from.0, rpc.to));
+        for rpc in Vec::from_iter(calls.map(|(number, _)| *number)) {
+            self.abandon_call(rpc);
         }
     }
 }
@@ -420,11 +420,9 @@ impl ThreadEffects for ShardEffects<'_> {
         }
     }
 
-    fn post(&mut self, shard: usize, engine_message: EngineMessage) {
-        self.io.post(
-            (self.at.0, shard),
-            Input::Event(ShardEvent::Posted(engine_message)),
-        );
+    fn post(&mut self, shard: usize, message: EngineMessage) {
+        self.io
+            .post((self.at.0, shard), Input::Event(ShardEvent::Posted(message)));
     }
 
     fn wake(&mut self, _: Vec<Wake>) {}
@@ -445,7 +443,7 @@ impl ClusterEffects for ShardEffects<'_> {
     }
 
     fn rpc(&mut self, request_id: RequestId, to: Destination, request: Bytes) {
-        self.add_route(Cargo::Call(request_id), to, request);
+        self.add_route(Cargo::Rpc(request_id), to, request);
     }
 
     fn reply(&mut self, caller: Caller, reply: Bytes) {

@@ -52,8 +52,8 @@ impl Bucket {
         let now_s = host.now().wall.as_ms() / 1000;
         self.urls.retain(|url| now_s < url.expires_s);
         while let Some((job, completion)) = self.jobs.as_ref().and_then(|jobs| jobs.try_recv().ok()) {
-            let (shard, engine_message) = completion.engine_message(self.run(job));
-            host.post(shard, engine_message);
+            let (shard, message) = completion.into_message(self.run(job));
+            host.post(shard, message);
         }
     }
 

@@ -200,8 +200,8 @@ impl ThreadEffects for ShardEffects<'_> {
         }
     }
 
-    fn post(&mut self, shard: usize, engine_message: EngineMessage) {
-        self.host.post(shard, engine_message);
+    fn post(&mut self, shard: usize, message: EngineMessage) {
+        self.host.post(shard, message);
     }
 
     fn wake(&mut self, wakes: Vec<Wake>) {

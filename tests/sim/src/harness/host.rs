@@ -196,8 +196,8 @@ impl Host {
     }
 
     /// Posts a message to a shard. It is lost if the process is down.
-    pub fn post(&mut self, shard: usize, engine_message: EngineMessage) {
-        self.queue(shard, Queued::Posted(engine_message));
+    pub fn post(&mut self, shard: usize, message: EngineMessage) {
+        self.queue(shard, Queued::Posted(message));
     }
 
     /// Adds a line to the trace: `what`, then `number`, then a description of the message `bytes` unless it is empty.

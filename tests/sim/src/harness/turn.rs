@@ -70,14 +70,14 @@ impl World {
     /// Hands the engine the events that are in the shard's mailbox when its turn begins. If `Fault::Order` strikes, a
     /// random number of the newest events are put back for another turn.
     fn read_engine_message(&mut self, shard: usize) {
-        let mut engine_message: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
-        if engine_message.len() > 1 && self.host.strikes(Fault::Order) {
-            for later in engine_message.split_off(1 + self.host.faults.below(engine_message.len())) {
+        let mut message: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
+        if message.len() > 1 && self.host.strikes(Fault::Order) {
+            for later in message.split_off(1 + self.host.faults.below(message.len())) {
                 self.host.queue(shard, later);
             }
         }
 
-        for event in engine_message {
+        for event in message {
             match event {
                 Queued::Opened(line, _) if !self.host.net.conns[line].is_open() => {}
                 Queued::Opened(line, opening) => {
@@ -93,7 +93,7 @@ impl World {
                     self.host.net.mark_readable(line);
                     self.notify_engine(line, |conn| Event::Arrived { conn, session });
                 }
-                Queued::Posted(engine_message) => self.handle(shard, Event::Posted(engine_message)),
+                Queued::Posted(message) => self.handle(shard, Event::Posted(message)),
                 Queued::Offloaded(request_id, matches) => {
                     self.handle(shard, Event::Offloaded { request_id, matches })
                 }

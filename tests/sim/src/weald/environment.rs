@@ -119,8 +119,8 @@ impl Environment<'_> {
         }
 
         let request = Request::Create(Box::new(minted), Box::new(|_| {}));
-        let (shard, engine_message) = request.engine_message(realm, self.host.plan.shards);
-        self.host.post(shard, engine_message);
+        let (shard, message) = request.into_message(realm, self.host.plan.shards);
+        self.host.post(shard, message);
         false
     }
 }

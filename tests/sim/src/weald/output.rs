@@ -186,9 +186,9 @@ impl Environment<'_> {
             // Sometimes the gateway does not know the handle.
             if self.host.rng.chance(0.03) {
                 self.model.wakes.forgets(&handle);
-                let (shard, engine_message) =
+                let (shard, message) =
                     EngineMessage::forget_handle(wake.realm, wake.handle, self.host.plan.shards);
-                self.host.post(shard, engine_message);
+                self.host.post(shard, message);
             }
         }
     }

@@ -262,7 +262,7 @@ impl Rules for Script {
         }
     }
 
-    fn capacity(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn on_capacity(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.flood(conn, fx);
     }
 
@@ -272,8 +272,8 @@ impl Rules for Script {
 
     fn stored(&mut self, _: Now, _: RequestId, _: Answer, _: &mut dyn Effects) {}
 
-    fn posted(&mut self, _: Now, engine_message: EngineMessage, fx: &mut dyn Effects) {
-        match engine_message.open() {
+    fn posted(&mut self, _: Now, message: EngineMessage, fx: &mut dyn Effects) {
+        match message.open() {
             Order::ResumeAll => self.sessions.ids().into_iter().for_each(|conn| fx.resume(conn)),
             Order::Settle(is_settled) => self.is_settled = is_settled,
             Order::Hang(until) => _ = until.recv(),

@@ -8,8 +8,8 @@ use super::orders::{Outcome, Progress};
 use super::{Collector, Note};
 use crate::core::{Answer, Destination, Request, codec, shard_of};
 use crate::weald::context::Context;
-use crate::weald::context::call::{CALL_BYTES_MAX, Call};
 use crate::weald::context::env::Env;
+use crate::weald::context::rpc::{RPC_BYTES_MAX, Rpc};
 use crate::weald::objects::blob::operator::{restore_marker_realm, spend_restore_marker};
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::sweep::Depth;
@@ -51,11 +51,11 @@ impl Collector {
             return;
         }
 
-        cx.call_node(
+        cx.send_rpc(
             Destination::owner(&realm),
-            &Call::SpendRestoreMarker,
+            &Rpc::SpendRestoreMarker,
             move |collector, reply, cx| {
-                let was_set = reply.ok().and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+                let was_set = reply.ok().and_then(|reply| codec::decode(&reply, RPC_BYTES_MAX));
                 then(collector, was_set.unwrap_or(true), cx);
             },
         );
@@ -130,12 +130,12 @@ impl Collector {
 
         let to = Destination::owner(&realm);
         let asked = realm.clone();
-        let call = Call::Sweep {
+        let rpc = Rpc::Sweep {
             realm: &realm.0,
             depth,
         };
-        cx.call_node(to, &call, |collector, reply, cx| {
-            let progress = reply.ok().and_then(|reply| codec::decode(&reply, CALL_BYTES_MAX));
+        cx.send_rpc(to, &rpc, |collector, reply, cx| {
+            let progress = reply.ok().and_then(|reply| codec::decode(&reply, RPC_BYTES_MAX));
             collector.order_answered(asked, &progress.unwrap_or(Progress::of(Outcome::Missed)), cx);
         });
     }
@@ -174,7 +174,7 @@ impl Collector {
         }
 
         for peer in Vec::from_iter(cx.placement.peers()) {
-            cx.call_node(Destination::Node(peer), &Call::PassEnded, |_, _, _| {});
+            cx.send_rpc(Destination::Node(peer), &Rpc::PassEnded, |_, _, _| {});
         }
         self.end_pass(cx);
     }

@@ -38,9 +38,8 @@ impl Space {
                     Box::new(minted.clone()),
                     Box::new(move |outcome| _ = is_minted.fetch_or(outcome.is_ok(), Relaxed)),
                 );
-                let (shard, engine_message) =
-                    request.engine_message(codes::realm(self.number), io.plan.shards);
-                io.post((process, shard), Input::Event(Event::Posted(engine_message)));
+                let (shard, message) = request.into_message(codes::realm(self.number), io.plan.shards);
+                io.post((process, shard), Input::Event(Event::Posted(message)));
             }
         } else if !io.is_connected() && io.connect(PROTOCOL, opening(admin_client)) {
             let reserve = join::Request::Reserve {

@@ -14,14 +14,14 @@ use minicbor::{Decode, Encode};
 
 /// The most bytes in a request to another node, or in its reply. The largest request carries a JOIN's body, which is
 /// one client message, and the largest reply carries an invite's bundles.
-pub(crate) const CALL_BYTES_MAX: usize = 8 << 20;
+pub(crate) const RPC_BYTES_MAX: usize = 8 << 20;
 
 /// The longest realm id or source address that another node may name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 
 /// A request to another node.
 #[derive(Debug, Encode, Decode)]
-pub(crate) enum Call<'a> {
+pub(crate) enum Rpc<'a> {
     /// Whether the realm admits the device. Answered by `VerdictReply`.
     #[n(0)]
     Admission {
@@ -170,7 +170,7 @@ pub(crate) fn encode_response(response: &ControlResponse) -> Bytes {
 }
 
 pub(crate) fn decode_response(reply: &[u8]) -> Option<ControlResponse> {
-    Some(match codec::decode(reply, CALL_BYTES_MAX)? {
+    Some(match codec::decode(reply, RPC_BYTES_MAX)? {
         ControlReply::Join(body, None) => Ok(ResponseBody::Join(body.to_vec())),
         ControlReply::Join(body, cause) => Ok(ResponseBody::EmptyJoin(body.to_vec(), owners_cause(cause))),
         ControlReply::Access(body) => Ok(ResponseBody::Access(body.to_vec())),
