@@ -124,7 +124,7 @@ macro_rules! point_in_time {
 
 point_in_time! {
     /// A point on the monotonic clock, in milliseconds. The shards share one origin, which is when the process began, so
-    /// it means nothing to another process.
+    /// it means nothing to another process. A throttle outside the shards may count from its own start instead.
     MonoTime
 }
 

@@ -1,6 +1,7 @@
 //! The MEDIA queue of one recipient: at most 64 frames and 200 ms, dropping the oldest (docs/protocol/calls.md). A slow
-//! recipient loses frames and affects nobody else. In the lab, the queue bounds its bytes in place of its frames, and
-//! marked video waits behind all other frames, under the rules of the module `videos`.
+//! recipient loses frames and affects nobody else. A relay for benchmarks (the *lab*, `DROVER_LAB=on`) bounds the queue's
+//! bytes in place of its frames. Frames that their sender has *marked* as video then wait behind all others, under the rules
+//! of the module `videos`.
 
 mod share;
 mod videos;

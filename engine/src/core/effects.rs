@@ -41,7 +41,7 @@ pub trait SlowCheck: Any + Send {
     fn run(&self) -> bool;
 }
 
-/// The operations that a shard can request of its host. A host implements the traits for each job, and has this one then.
+/// The operations that a shard can request of its host. Whatever implements the trait of each job implements this one.
 pub trait Effects:
     ConnectionEffects + StreamEffects + TenantEffects + StoreEffects + ThreadEffects + ClusterEffects
 {
@@ -58,8 +58,8 @@ pub trait ConnectionEffects {
     /// writes until the socket blocks, so a full outbox means that the peer is not reading.
     fn capacity(&mut self, conn: ConnId) -> Capacity;
 
-    /// Queues messages in the durable queue of the connection's outbox, which drops nothing. Returns `false`, and queues
-    /// nothing, if they don't fit.
+    /// Queues messages in the connection's outbox, where they are never dropped. Returns `false`, and queues nothing, if
+    /// they don't fit.
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
 
     /// Queues one framed MEDIA message in the connection's media queue ([`crate::core::outbox::Outbox::push_media`]). It

@@ -21,6 +21,9 @@ pub type RulesFactory = Arc<dyn Fn(usize) -> Box<dyn Rules> + Send + Sync>;
 /// A protocol is called only for its own connections, requests and engine messages. An event may name a connection that has
 /// already closed or moved; [`crate::core::Connections`] then finds no session.
 ///
+/// A *realm* is the unit of state that one shard owns, such as a tenant's workspace. In a cluster, realms are hashed to
+/// *slots*. Each slot has one owning node, and a *generation* that rises when that owner changes.
+///
 /// A new protocol needs only the seven methods without a default. The others are grouped by the feature that needs them.
 #[expect(unused_variables)]
 pub trait Rules: Send {
@@ -59,7 +62,7 @@ pub trait Rules: Send {
     /// Runs the timers that are due. May be called early.
     fn tick(&mut self, now: Now, fx: &mut dyn Effects) {}
 
-    /// Called once per turn, before the outboxes are written: the time to submit the open batch.
+    /// Called once per turn, before the outboxes are written: the time to commit the writes that it has collected.
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {}
 
     /// Whether a long computation waits for [`Rules::work`].

@@ -144,7 +144,7 @@ impl Context<'_> {
     pub(super) fn horizon(&self, index: NamespaceIdx) -> Horizon {
         Horizon {
             durable: self.shard.done(index),
-            oldest_at: (self.now.wall + 1).saturating_sub(self.shard.config.queue_ttl_ms),
+            expired_before: (self.now.wall + 1).saturating_sub(self.shard.config.queue_ttl_ms),
         }
     }
 

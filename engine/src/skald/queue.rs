@@ -77,12 +77,12 @@ pub(super) struct Horizon {
     /// The number of the last durable commit batch.
     pub(super) durable: u64,
     /// Stored messages that were accepted before this time have expired.
-    pub(super) oldest_at: WallTime,
+    pub(super) expired_before: WallTime,
 }
 
 impl Horizon {
     fn has_expired(self, run: &MessageRun) -> bool {
-        run.seq.is_some() && run.accepted_at < self.oldest_at
+        run.seq.is_some() && run.accepted_at < self.expired_before
     }
 }
 

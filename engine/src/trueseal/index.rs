@@ -59,11 +59,11 @@ pub(super) struct Index {
     bytes: u64,
     /// The earliest expiry time among the blobs that expire out of order, if there are any. That happens after the TTL was
     /// lowered or the clock was turned back.
-    unordered_at: Option<WallTime>,
+    unordered_expiry: Option<WallTime>,
     /// The numbers of the blobs that were removed here, and whose deletion has not been handed to the store yet.
     pub(super) deletions: Vec<RangeInclusive<u64>>,
     /// The greatest expiry time of the blobs added so far. A new blob with a lower one expires out of order.
-    latest_at: WallTime,
+    latest_expiry: WallTime,
 }
 
 impl Index {
@@ -76,10 +76,14 @@ impl Index {
     }
 
     pub(super) fn push(&mut self, blob: Blob) {
-        if blob.expires_at < self.latest_at {
-            self.unordered_at = Some(self.unordered_at.unwrap_or(WallTime::MAX).min(blob.expires_at));
+        if blob.expires_at < self.latest_expiry {
+            self.unordered_expiry = Some(
+                self.unordered_expiry
+                    .unwrap_or(WallTime::MAX)
+                    .min(blob.expires_at),
+            );
         }
-        self.latest_at = self.latest_at.max(blob.expires_at);
+        self.latest_expiry = self.latest_expiry.max(blob.expires_at);
         self.bytes += u64::from(blob.bytes);
         self.blobs.push_back(blob);
     }
@@ -97,8 +101,8 @@ impl Index {
         self.delete(at, seq);
         if self.blobs.is_empty() {
             self.blobs = VecDeque::new();
-            self.latest_at = WallTime::ZERO;
-            self.unordered_at = None;
+            self.latest_expiry = WallTime::ZERO;
+            self.unordered_expiry = None;
         }
         Some(blob)
     }
@@ -111,9 +115,9 @@ impl Index {
         }
 
         // If a blob has expired before one that arrived earlier, the index is rebuilt from the live ones.
-        if self.unordered_at.take_if(|at| *at <= wall).is_some() {
+        if self.unordered_expiry.take_if(|at| *at <= wall).is_some() {
             self.bytes = 0;
-            self.latest_at = WallTime::ZERO;
+            self.latest_expiry = WallTime::ZERO;
             for blob in std::mem::take(&mut self.blobs) {
                 if blob.expires_at > wall {
                     self.push(blob);

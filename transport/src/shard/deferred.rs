@@ -4,10 +4,10 @@ use super::forward::PeerEffect;
 use drover_engine::ConnId;
 use std::collections::VecDeque;
 
-/// What has happened to a connection. The variants are in the order in which the loop handles them.
+/// What has happened to a connection.
 #[derive(Clone, Copy)]
 pub(crate) enum ConnEvent {
-    /// It has written all its output. That is reported before a close, while the engine still knows the connection.
+    /// It has written all its output.
     Written,
     Closed,
     /// It leaves this shard: for another shard, or for a service that takes the socket over, as for a file transfer.
@@ -16,11 +16,13 @@ pub(crate) enum ConnEvent {
     Resumed,
     /// Its peer is alive, since it has sent part of a message or is taking output.
     Progressed,
-    /// Its outbox has room.
+    /// Its outbox has capacity again.
     HasCapacity,
 }
 
 impl ConnEvent {
+    /// All events, in the order in which the loop handles them. Written output comes before a close, while the engine
+    /// still knows the connection.
     const IN_ORDER: [Self; 6] = [
         Self::Written,
         Self::Closed,

@@ -4,7 +4,7 @@
 //!
 //! The *head* is the group's highest sequence number. The *backfill* is the envelopes from the client's cursor on, as
 //! many as fit in one batch (at most 255, and about 7 MiB); the client fetches the rest with RECON. Handshakes are never
-//! skipped, so the replay waits for capacity for them. If there is no room for what was committed meanwhile, the subscriber
+//! skipped, so the replay waits for capacity for them. If there is no capacity for what was committed meanwhile, the subscriber
 //! is *downgraded*: it is told to reconcile. A failed read ends the replay with `retry/backpressure`, but the
 //! subscription stays. The connection's next frame waits until the replay ends. The store is read in
 //! [pages](super::history).
@@ -60,7 +60,7 @@ pub(super) fn within(capacity: Capacity, allowance: Option<Capacity>) -> Capacit
 }
 
 /// How many of the `records` from one store read fit in a batch of PUSHes. `capacity` and `allowance` are as for `within`.
-/// If there is any room, the first record of a batch's first read is taken whatever its size.
+/// If there is any capacity, the first record of a batch's first read is taken whatever its size.
 pub(super) fn batch_len(records: &[Record], capacity: Capacity, allowance: Option<Capacity>) -> usize {
     let BatchCapacity { frames, bytes } = batch_capacity(within(capacity, allowance));
     if bytes == 0 {
@@ -173,7 +173,7 @@ impl Log {
     }
 
     /// Sends what fits and requests the next page. Called when the replay begins, a page was read, or the outbox has
-    /// room.
+    /// capacity.
     pub(crate) fn advance_replay(
         &mut self,
         member: &mut Member<'_>,
@@ -219,7 +219,7 @@ impl Log {
                     );
                 if !fits {
                     fx.watch_capacity(member.conn);
-                    // The timeout for a slow reader starts when a frame first finds no room, and is reset by each frame
+                    // The timeout for a slow reader starts when a frame first finds no capacity, and is reset by each frame
                     // sent.
                     if member.session.stalled_since.is_none() {
                         member.session.stalled_since = Some(now);
@@ -252,7 +252,7 @@ impl Log {
                     // Envelopes are numbered from 1, so a head of 0 means that there are none.
                     if from_seq.max(1) <= head {
                         member.session.set_phase(Phase::Backfill { from_seq, head });
-                        // Without room the backfill ends silently, since SUB_ACK has told the client what it lacks.
+                        // Without capacity the backfill ends silently, since SUB_ACK has told the client what it lacks.
                         let has_room = self.read_envelopes(member, group_idx, from_seq, fx);
                         if has_room {
                             return Replayed::Waiting;
@@ -273,7 +273,7 @@ impl Log {
                 };
             }
             if !self.read_envelopes(member, group_idx, above + 1, fx) {
-                // There is no room for the envelopes committed meanwhile, so the subscriber is told to fetch them with
+                // There is no capacity for the envelopes committed meanwhile, so the subscriber is told to fetch them with
                 // RECON.
                 return Replayed::Ended {
                     group: group_idx,
@@ -284,7 +284,7 @@ impl Log {
         }
     }
 
-    /// Asks for one batch of envelopes; `false` if there is no room for any.
+    /// Asks for one batch of envelopes; `false` if there is no capacity for any.
     fn read_envelopes(
         &mut self,
         member: &mut Member<'_>,
