@@ -28,6 +28,9 @@ const ACK_WAIT_S: f64 = 0.035;
 const STALL_S: f64 = 1.0;
 /// The longest burst, as a time at the model's rate.
 const BURST_S: f64 = 0.010;
+/// Output that may leave can wait this much longer for an acknowledgement or a frame that wakes the shard anyway. A timer for
+/// each packet would double the CPU time of a download. Less than [`BURST_S`], so that no rate is lost.
+const SLACK_S: f64 = 0.008;
 /// The furthest that output gets ahead of the pace, which speech does not obey. It is a full packet at [`RATE_MIN`].
 const DEBT_S_MAX: f64 = 0.25;
 
@@ -225,9 +228,9 @@ impl PathModel {
         bytes.ceil() as usize
     }
 
-    /// After this time the budget is above 0, unless an acknowledgement changes that first.
+    /// When waiting output has to be handed over at the latest, unless an acknowledgement changes that first.
     pub(super) fn resumes_at(&self) -> Instant {
-        self.origin + Duration::from_secs_f64(self.opens_at().max(0.0))
+        self.origin + Duration::from_secs_f64((self.opens_at() + SLACK_S).max(0.0))
     }
 
     fn opens_at(&self) -> f64 {

@@ -195,10 +195,10 @@ struct World {
 }
 
 impl World {
-    /// What the loop does in a turn, and the turns that follow it at once.
-    fn send(&mut self, ms: u64) {
+    /// What the loop does in a turn, and the turns that follow it at once. Without output, it needs to be woken.
+    fn send(&mut self, ms: u64, is_woken: bool) {
         let (QuicConnection { output, quic, .. }, setup) = (&mut *self.pair.connection, &self.setup);
-        let (now_ms, group) = (crate::clock::mono(self.pair.now), StreamNumber(0));
+        let (now, group) = (crate::clock::mono(self.pair.now), StreamNumber(0));
         let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
         let mut messages = Vec::new();
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
@@ -216,15 +216,16 @@ impl World {
         } else if setup.has_video && setup.camera_ms.is_empty() {
             messages.extend(vec![message(ms, PIECE_BYTES); pieces]);
         }
+        let is_woken = is_woken || !messages.is_empty();
         for message in messages {
             let frame = framed(&message).bytes;
-            let taken = output.media(quic, &frame, &mut Default::default(), now_ms);
+            let taken = output.media(quic, &frame, &mut Default::default(), now);
             is_dirty |= !matches!(taken, Some(TakenMedia::Sent { .. }));
             self.outcome.shed += match taken {
                 Some(TakenMedia::Sent { shed } | TakenMedia::Queued { shed }) => shed,
                 None => {
-                    let mut shed = self.outbox.push_media(now_ms, frame);
-                    output.note_shed(&mut shed, now_ms);
+                    let mut shed = self.outbox.push_media(now, frame);
+                    output.note_shed(&mut shed, now);
                     shed
                 }
             };
@@ -264,6 +265,10 @@ impl World {
             ));
             is_dirty = true;
         }
+        if !is_woken && !is_dirty {
+            return;
+        }
+
         loop {
             let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
             if is_dirty {
@@ -272,7 +277,7 @@ impl World {
                     &mut self.outbox,
                     &mut self.framed,
                     &mut Default::default(),
-                    now_ms,
+                    now,
                     false,
                 );
                 self.outcome.shed += shed;
@@ -297,12 +302,29 @@ impl World {
             }
             buffer.clear();
         }
+    }
+
+    fn transmit_from_client(&mut self, ms: u64) {
+        let (pair, setup, buffer) = (&mut self.pair, &self.setup, &mut Vec::new());
         while let Some(transmit) = pair.client.poll_transmit(pair.now, 1, buffer) {
             if let Some(at) = self.link.up(setup, pair.now, ms) {
                 pair.packets.push((at, SERVER, transmit.ecn, buffer[..].into()));
             }
             buffer.clear();
         }
+    }
+
+    /// Whether the relay has received a packet since the last call, or one of its timers is due.
+    fn is_woken(&mut self) -> bool {
+        let Pair { connection, now, .. } = &mut self.pair;
+        let due_at = connection
+            .output
+            .scheduler
+            .as_ref()
+            .and_then(|scheduler| scheduler.due_at());
+        std::mem::take(&mut connection.has_received)
+            || connection.timeout().is_some_and(|at| at <= *now)
+            || due_at.is_some_and(|at| at <= crate::clock::mono(*now))
     }
 
     fn handle_timeout(&mut self) {
@@ -321,6 +343,7 @@ impl World {
     /// Runs on until so many ms after the start.
     fn run_until(&mut self, end_ms: u64) {
         for ms in self.ms..end_ms {
+            let is_woken = self.is_woken();
             self.pair.connection.advance(self.pair.now);
             self.handle_timeout();
             self.pair.client.handle_timeout(self.pair.now);
@@ -328,7 +351,8 @@ impl World {
                 self.pair.connection.note_saturation(self.pair.now);
             }
             self.link.advance(&self.setup, self.pair.now, ms);
-            self.send(ms);
+            self.send(ms, is_woken);
+            self.transmit_from_client(ms);
             self.pair.now += MS;
             self.pair.deliver();
             self.receive(ms + 1);

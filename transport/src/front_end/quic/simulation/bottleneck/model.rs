@@ -393,3 +393,10 @@ fn a_slow_path_whose_queue_has_overflowed_is_drained() {
         );
     }
 }
+
+#[test]
+fn a_download_beside_a_call_seldom_needs_the_models_timer() {
+    // In these 4 s, the download has about 2000 packets.
+    let wakes = run(6, history(5000)).model_wakes;
+    assert!(wakes < 400, "{wakes}");
+}
