@@ -26,12 +26,14 @@ use crate::plan::{Plan, Seed};
 use crate::trace::Text;
 use bytes::Bytes;
 use drover_engine::Rules;
+use drover_engine::core::effects::SlowCheck;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Answer, CloseHow, Request, RequestId};
 use drover_engine::weald::code::CodeCheck;
 use drover_wire::ws;
 use report::Totals;
+use std::any::Any;
 use std::ops::Range;
 
 /// Identifies a store request: the shard that made it, and its request id there.
@@ -218,4 +220,9 @@ pub trait Scenario {
 
     /// Intercepts an answer of the store on its way into the engine, and may change it.
     fn answer(&mut self, call: Call, answer: &mut Answer, host: &mut Host) {}
+}
+
+/// The check of an invite's code that a shard has offloaded. No protocol has another kind.
+pub(crate) fn code_check(check: Box<dyn SlowCheck>) -> CodeCheck {
+    *(check as Box<dyn Any>).downcast().expect("the check of a code")
 }

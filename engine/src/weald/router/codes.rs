@@ -5,10 +5,10 @@
 //! it at once.
 
 use crate::core::{Effects, RequestId};
-use crate::weald::code::CodeCheck;
 use crate::weald::control::join::CodeAttempt;
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
+use crate::weald::realm::code::CodeCheck;
 use crate::weald::{Pending, Weald};
 use drover_common::shares::{Bounds, Shares};
 

@@ -428,7 +428,7 @@ impl ThreadEffects for ShardEffects<'_> {
     fn wake(&mut self, _: Vec<Wake>) {}
 
     fn offload(&mut self, request_id: RequestId, check: Box<dyn SlowCheck>) -> bool {
-        let matches = crate::weald::codes::matches(&crate::weald::codes::code_check(check));
+        let matches = crate::weald::codes::matches(&crate::harness::code_check(check));
         self.notify(ShardEvent::Offloaded { request_id, matches });
         true
     }

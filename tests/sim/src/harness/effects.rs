@@ -217,9 +217,7 @@ impl ThreadEffects for ShardEffects<'_> {
         let hashed = Scheduled::Hashed {
             shard: self.shard,
             request_id,
-            matches: self
-                .scenario
-                .code_matches(&crate::weald::codes::code_check(check)),
+            matches: self.scenario.code_matches(&crate::harness::code_check(check)),
             process: self.host.process,
         };
         self.host.after(10_000, 500_000, hashed);

@@ -2,14 +2,12 @@
 //! ms), so hashes and newly created workspaces are cached for the process and shared by all runs.
 
 use drover_engine::WallTime;
-use drover_engine::core::effects::SlowCheck;
 use drover_engine::weald::bootstrap::{Minted, RANDOM_BYTES, mint_from};
 use drover_engine::weald::code::CodeCheck;
 use drover_engine::weald::{workspace_id, workspace_name};
 use drover_storage::RealmId;
 use drover_wire::id::Token;
 use drover_wire::weald::invite::canonical_code;
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
@@ -40,11 +38,6 @@ fn hash_of(code: [u8; 12], token: [u8; 16]) -> Option<[u8; 32]> {
 /// What [`CODE`] hashes to with this token.
 pub fn hash(token: &Token) -> Option<[u8; 32]> {
     hash_of(canonical_code(CODE)?, token.0)
-}
-
-/// The check of an invite's code that a shard has offloaded. No protocol has another kind.
-pub fn code_check(check: Box<dyn SlowCheck>) -> CodeCheck {
-    *(check as Box<dyn Any>).downcast().expect("the check of a code")
 }
 
 /// Whether the invite code in `check` hashes to the expected value. The engine asks its host to compute this, because
