@@ -9,7 +9,6 @@
 //! | [`wake_queue`] | a bounded lock-free queue whose consumer sleeps when it is empty |
 //! | [`shares`] | a queue that serves its users in turn |
 //! | [`pace`] | the speed of background work |
-//! | [`time`] | points on the monotonic clock and on the wall clock |
 //! | [`small_file`] | reading a file with a limit on its size |
 //! | [`atomic_file`] | replacing or creating a file, so that it is never half written |
 //! | [`folder`] | syncing a folder, and the space on its disk |
@@ -27,5 +26,4 @@ pub mod prometheus;
 pub mod shares;
 pub mod shell;
 pub mod small_file;
-pub mod time;
 pub mod wake_queue;

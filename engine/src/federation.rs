@@ -44,7 +44,7 @@ use crate::core::{
 };
 use bytes::Bytes;
 use directory::Directory;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::{Generation, StoreError};
 use drover_wire::federation::{Code, Trust, Uuid, close};

@@ -104,7 +104,7 @@ pub mod weald;
 pub use crate::core::event::Event;
 pub use crate::core::{ConnId, Effects, Flow, Inbound, Now, Opening, Peer, Protocol, Rules};
 pub use cause::Cause;
-pub use drover_common::time::{MonoTime, WallTime};
+pub use drover_media::time::{MonoTime, WallTime};
 pub use shard::Shard;
 pub use weald::config::Config;
 pub use weald::directory::Directory;

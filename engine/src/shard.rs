@@ -8,7 +8,7 @@ use crate::core::{
 };
 use crate::core::{Effects, Rules};
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 

@@ -47,7 +47,7 @@ use crate::core::{
 };
 use bytes::Bytes;
 use context::{Common, Context, Pending};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use drover_wire::id::PublicKey;

@@ -49,7 +49,7 @@ use crate::core::{
     Protocol, RequestId, RpcError, Rules, Timers,
 };
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_wire::trueseal::{Key, Variant};

@@ -53,7 +53,7 @@ use context::env::{Env, ImportLocks};
 use context::origin::{ControlResponse, Origin};
 use control::Control;
 use control::join::CodeAttempt;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_storage::RealmId;
 use drover_wire::id::{GroupId, PublicKey};
 use ids::{RealmIdx, Table};

@@ -2,7 +2,7 @@
 
 use crate::atomic_time::AtomicTime;
 use crate::limits::IDLE_MS;
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 
 /// The value of [`LastActivity`] for a call that was dropped for being idle.
 const DROPPED: MonoTime = MonoTime::MAX;

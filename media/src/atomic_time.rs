@@ -1,6 +1,6 @@
 //! A point in time that threads share without a lock.
 
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A [`MonoTime`] in an atomic. It guards no other data, so every access is relaxed.

@@ -7,7 +7,7 @@ use crate::frame::MediaFrame;
 use crate::limits::{
     BYTE_WINDOW_MS, BYTES_PER_WINDOW, COMPLAINT_MS, FRAMES_PER_STREAM, STREAM_WINDOW_MS, STREAMS_MAX,
 };
-use drover_common::time::WallTime;
+use crate::time::WallTime;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::{Code, Refusal};
 

@@ -5,7 +5,7 @@ use crate::activity::LastActivity;
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
 use crate::sources::Presence;
 use crate::table::{CallTable, DroppedCalls};
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;

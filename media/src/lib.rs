@@ -10,7 +10,7 @@
 //! In the example, three connections join a call, and one of them speaks:
 //!
 //! ```
-//! use drover_common::time::MonoTime;
+//! use drover_media::time::MonoTime;
 //! use drover_media::{Calls, MediaFrame, Participant};
 //! use drover_wire::id::{CallId, GroupId};
 //! use drover_wire::weald::frame::Frame;
@@ -46,6 +46,7 @@
 //! | [`queue`] | one recipient's MEDIA queue, bounded in size and age, in which each video waits separately |
 //! | [`drops`] | why a frame waits or is dropped |
 //! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
+//! | [`time`] | points on the two clocks, which the engine and the transport use too |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
 
 #![forbid(unsafe_code)]
@@ -62,12 +63,13 @@ pub mod limits;
 pub mod queue;
 mod sources;
 pub mod table;
+pub mod time;
 mod unconfirmed;
 
+pub use crate::time::MonoTime;
 pub use budget::Sender;
 pub use calls::{Calls, JoinRefused, Participant, check_room};
 pub use drops::{Drops, Reason};
-pub use drover_common::time::MonoTime;
 pub use frame::{MediaFrame, VideoPiece};
 pub use queue::{MediaQueue, QueueLimit};
 pub use table::CallTable;

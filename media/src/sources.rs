@@ -2,7 +2,7 @@
 //! an address probably shares a queue with the call.
 
 use crate::activity::LastActivity;
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use hashbrown::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

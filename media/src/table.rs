@@ -4,7 +4,7 @@
 use crate::activity::LastActivity;
 use crate::atomic_time::AtomicTime;
 use crate::sources::Sources;
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use drover_wire::id::{CallId, GroupId};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;

@@ -14,8 +14,8 @@
 
 mod check;
 
+use crate::time::MonoTime;
 use check::{Checks, Finding, LATE_MS, Mark};
-use drover_common::time::MonoTime;
 use std::collections::VecDeque;
 
 /// The time between the relay's pings while answers come in time and sending is not limited. Pings are this rare because

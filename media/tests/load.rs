@@ -6,11 +6,11 @@
 #![expect(clippy::unwrap_used)]
 
 use bytes::Bytes;
-use drover_common::time::{MonoTime, WallTime};
 use drover_media::limits::{
     BYTES_PER_WINDOW, FRAMES_PER_STREAM, IDLE_MS, PARTICIPANTS_MAX, QUEUE_AGE_MS_MAX, QUEUE_FRAMES_MAX,
     STREAMS_MAX,
 };
+use drover_media::time::{MonoTime, WallTime};
 use drover_media::{CallTable, Calls, MediaFrame, MediaQueue, Participant, Sender};
 use drover_test_features::runs::usual_or_long;
 use drover_wire::id::{CallId, GroupId};

@@ -2,7 +2,7 @@
 
 use crate::assert_ends;
 use drover_client::{Connection, Error, Hello, SealedEnvelope};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
 use drover_test_support::relay::{Relay, banner, program, settings};

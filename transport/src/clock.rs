@@ -1,7 +1,7 @@
 //! The clocks, which a shard reads once per turn, and the batching delay between turns.
 
-use drover_common::time::{MonoTime, WallTime};
 use drover_engine::Now;
+use drover_media::time::{MonoTime, WallTime};
 use rustix::time::ClockId;
 use std::ops::Range;
 use std::sync::LazyLock;

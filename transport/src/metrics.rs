@@ -11,11 +11,11 @@ use crate::driver::Buffers;
 use crate::limits::connections::{ConnectionLimit, Refusal};
 use crate::metrics::histogram::{Buckets, Scale};
 use causes::CauseLog;
-use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::Counter;
 use drover_engine::core::effects::CloseReason;
 use drover_engine::core::refusal_log::{FIXED, RefusalLog};
+use drover_media::time::MonoTime;
 use drover_media::{Drops, Reason};
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Rate limit windows: fixed, sliding, and aligned to clock minutes (docs/protocol/errors.md).
 
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use std::ops::Sub;
 use std::time::Duration;
 

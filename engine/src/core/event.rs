@@ -2,7 +2,7 @@
 
 use super::{EngineMessage, Migration};
 use bytes::{Buf, Bytes};
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_wire::ws;
 
 /// Identifies a connection on one shard. Assigned by the transport.

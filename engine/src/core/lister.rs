@@ -6,7 +6,7 @@
 //! is listed once all have reported.
 
 use super::{Now, Placement};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::Generation;
 use drover_storage::cluster::{Owner, Slot};
 

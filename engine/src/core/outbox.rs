@@ -9,7 +9,7 @@
 //! recipients share the same bytes, and one turn's PUSHes are one slice in one write.
 
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_media::{Drops, MediaQueue, QueueLimit};
 use drover_wire::ws;
 use std::collections::VecDeque;

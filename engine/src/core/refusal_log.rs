@@ -1,7 +1,7 @@
 //! The log line that tells the operator which limit refuses clients, and which setting raises it.
 
 use super::budget::LogThrottle;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::sync::{Mutex, PoisonError};
 
 /// What the log line shows in place of a setting's name if the limit is fixed, so that no setting raises it.

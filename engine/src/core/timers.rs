@@ -1,6 +1,6 @@
 //! Deadlines on the monotonic clock.
 
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::collections::BTreeSet;
 
 /// A queue of deadlines. They are never cancelled: the owner of a key ignores one that no longer applies.

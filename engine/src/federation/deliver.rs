@@ -9,7 +9,7 @@ use super::submit::Refusal;
 use super::{Hub, Purpose};
 use crate::core::outbox::{Capacity, Outbound};
 use crate::core::{Cause, ConnId, Effects, Now, RefusedRequest, Request, outbox};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::{StoreError, log};
 use drover_wire::federation::{Code, Cursor, Frame, Uuid};
 use drover_wire::ws;

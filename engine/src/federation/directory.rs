@@ -9,7 +9,7 @@ use super::edge::{Agent, Edge, EdgeId};
 use super::records::{Change, Hint, Route};
 use crate::core::Now;
 use crate::core::budget::TokenBucket;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::federation::json::Value;
 use std::time::Duration;
 

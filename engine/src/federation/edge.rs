@@ -4,7 +4,7 @@ use super::directory::DirectoryState;
 use super::outbox::Outbox;
 use super::{EdgeMetrics, Metrics};
 use crate::core::ConnId;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::federation::SeenSet;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;

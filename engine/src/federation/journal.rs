@@ -12,7 +12,7 @@ use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, app
 use crate::core::Commits;
 use crate::core::disk_budget::Reservation;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::Generation;
 use drover_storage::stream::{Append, Delete, Part};
 use std::collections::VecDeque;

@@ -11,7 +11,7 @@ use super::records::{
 };
 use super::{Hub, Phase, Purpose};
 use crate::core::{Answer, Effects, Now, Request, invariant};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::StoreError;
 use std::mem;
 

@@ -4,7 +4,7 @@ use super::EdgeMetrics;
 use super::edge::EdgeId;
 use super::records::{Hint, Numbering};
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_wire::federation::Uuid;
 use std::collections::VecDeque;
 use std::sync::Arc;

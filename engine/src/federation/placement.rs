@@ -4,7 +4,7 @@
 use super::commit::BatchFate;
 use super::{Hub, PROTOCOL, Phase, records};
 use crate::core::{Cause, ConnId, Destination, Effects, Migration, Now, codec};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::{Owner, Slot};
 use drover_wire::federation::close;
 use minicbor::{Decode, Encode};

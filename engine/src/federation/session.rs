@@ -5,7 +5,7 @@ use super::submit::Refusal;
 use super::{Hub, Phase};
 use crate::core::budget::Window;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, Uuid, close};
 
 /// How long a closing connection may wait for its outstanding replies.

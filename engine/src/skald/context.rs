@@ -16,7 +16,7 @@ use crate::core::{
     Batched, CommitPipelines, ConnId, Connections, Effects, Now, PendingRequests, PipelineId, Placement,
     Request, Timers,
 };
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::stream::Part;
 use drover_wire::id::PublicKey;

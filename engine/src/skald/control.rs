@@ -11,7 +11,7 @@ use super::sweep;
 use super::usage::Queued;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Caller, Cause, CloseHow, ConnId, Request};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::Partition;
 use drover_storage::control::ControlBatch;
 use drover_wire::id::PublicKey;

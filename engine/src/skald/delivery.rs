@@ -10,7 +10,7 @@ use super::records::QueueKey;
 use super::session::{End, Session, encoded};
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, ConnId, RefusedRequest, Request};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::log::Record;
 use drover_storage::stream::{Delete, Part};

@@ -3,7 +3,7 @@
 use super::queue::Queue;
 use super::records::{Change, Header, MemberKind, Membership, PairingWindow, realm_of};
 use crate::core::import::{Sink, control, record};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::Partition;
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::skald::{Device, NamespaceId, Sealed};

@@ -8,7 +8,7 @@ use super::records::{Header, MemberKind, Membership, QueueKey};
 use super::session::{End, MemberConnection, Stage, encoded, outbound};
 use super::usage::Queued;
 use crate::core::{Cause, CloseHow, ConnId, Placement};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::{self, Owner};
 use drover_storage::{Generation, RealmId};
 use drover_wire::id::PublicKey;

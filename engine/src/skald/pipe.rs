@@ -10,7 +10,7 @@ use super::{PROTOCOL, Posted};
 use crate::core::budget::TokenBucket;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{Cause, CloseHow, ConnId, EngineMessage, Inbound};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::Code;
 use drover_wire::skald::pipe::Hello;

@@ -11,7 +11,7 @@ use super::records::QueueKey;
 use super::usage::Queued;
 use crate::core::outbox::{self, Outbound};
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Append, Kind, Stream};
 use drover_wire::id::Hash;

@@ -5,7 +5,7 @@
 //! notification is sent for the newest of these messages.
 
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 
 /// If a phone closes its connection in an orderly way within this time after a ping, the messages before that ping
 /// count as read, even without a pong.

@@ -13,7 +13,7 @@ use crate::core::{
     Answer, Caller, Cause, CloseHow, ConnId, Destination, EngineMessage, Flow, Inbound, Migration,
     PipelineId, Realms, Request, codec, shard_of,
 };
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::cluster::Owner;
 use drover_storage::control::Outcome;

@@ -5,7 +5,7 @@ use super::pipe::PipeEnd;
 use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, PipelineId, Replies};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
 use drover_wire::ws;

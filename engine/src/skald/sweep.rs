@@ -8,7 +8,7 @@ use super::remote::{self, Rpc};
 use super::{PROTOCOL, Posted};
 use crate::core::lister::{LISTER, Lister};
 use crate::core::{Caller, Destination, EngineMessage, Request, codec, shard_of};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::Owner;
 use drover_storage::{Partition, StoreError};
 use drover_wire::skald::NamespaceId;

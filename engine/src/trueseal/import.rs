@@ -3,7 +3,7 @@
 use super::index::Blob;
 use crate::core::import::{Sink, record};
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::archive::Item;
 use drover_storage::stream::Kind;
 use drover_wire::trueseal::Key;

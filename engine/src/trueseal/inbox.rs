@@ -7,7 +7,7 @@ use super::{Config, DiskBudget};
 use crate::core::budget::TokenBucket;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{Caller, Cause, ConnId, Now};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{BlobId, Key, Reason};

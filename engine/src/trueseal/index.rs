@@ -4,7 +4,7 @@
 //! id, and its index entry carries the expiry time. Totals are recomputed from the index on load, so they cannot drift.
 
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::log::IndexEntry;
 use drover_storage::stream::{Append, Kind, Stream};
 use drover_wire::id::Hash;

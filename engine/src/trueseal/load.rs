@@ -7,7 +7,7 @@ use super::placement::realm_of;
 use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
 use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, PipelineId, Request};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
 use drover_storage::{Generation, StoreError};

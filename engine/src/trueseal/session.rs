@@ -7,7 +7,7 @@ use crate::core::outbox::{MESSAGES_MAX, Outbound};
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, RefusedRequest, Timers, outbox};
 use bytes::{Buf, Bytes};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::trueseal::frame::ENVELOPE_OFFSET;
 use drover_wire::trueseal::variant::Refusal;
 use drover_wire::trueseal::{BlobId, Key, Port, Reason, Request, Response, Variant};

@@ -3,7 +3,7 @@
 
 use super::index::Blob;
 use crate::core::disk_budget::RECORD_OVERHEAD_BYTES;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::log::IndexEntry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -5,7 +5,7 @@ use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
 use crate::core::lister::{LISTER, Lister};
 use crate::core::{Caller, Effects, Now, Request};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::StoreError;
 use drover_storage::stream::{Kind, Listed, Stream};
 use drover_wire::trueseal::Key;

@@ -41,7 +41,7 @@ use crate::weald::realm::code::CodeCheck;
 use crate::weald::realm::tenant_policy::Intent;
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::{EntryHash, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::join as wire_join;

@@ -20,7 +20,7 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::Refusal;
 use drops::Drops;
 use drover_common::shares::Shares;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::log::Record;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::Code;

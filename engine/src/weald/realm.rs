@@ -45,7 +45,7 @@ use allowance::Allowances;
 use bytes::Bytes;
 use chain::{Chain, Head};
 use directory::Directory;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_storage::{Generation, RealmId, StoreError};
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Salt, Token};
 use drover_wire::weald::access::AccessSet;

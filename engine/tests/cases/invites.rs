@@ -1,8 +1,8 @@
 //! INVITE and the scoped invite's life: creation, seats, commits, parking, refresh, revocation, expiry (docs/protocol/invites.md).
 
 use bytes::Bytes;
-use drover_common::time::WallTime;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_media::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::error::Code;

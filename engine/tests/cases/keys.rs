@@ -1,7 +1,7 @@
 //! KEYS: lists of one-time packages, and that none is served twice (docs/protocol/keys.md).
 
-use drover_common::time::WallTime;
 use drover_engine::core::effects::CloseReason;
+use drover_media::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};

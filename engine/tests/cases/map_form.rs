@@ -2,7 +2,7 @@
 
 use super::nodes::map;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::id::{CallId, GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;

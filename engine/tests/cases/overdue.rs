@@ -1,7 +1,7 @@
 //! Counting the envelopes past the retention window costs what has changed since the last pass, however much is stored.
 
-use drover_common::time::WallTime;
 use drover_engine::weald::removal;
+use drover_media::time::WallTime;
 use drover_test_host::weald::*;
 
 #[derive(Debug, Default, PartialEq)]

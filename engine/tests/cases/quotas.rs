@@ -1,11 +1,11 @@
 //! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/operating/hosting.md).
 
 use bytes::Bytes;
-use drover_common::time::WallTime;
 use drover_engine::core::EngineMessage;
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::rows::Row;
 use drover_engine::weald::tenant::{Answered, Change, Limit, Request, State, Tenant, allows_transfer};
+use drover_media::time::WallTime;
 use drover_storage::blob::ObjectName;
 use drover_storage::control::DirectoryKind;
 use drover_test_host::weald::*;

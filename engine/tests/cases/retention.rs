@@ -1,7 +1,7 @@
 //! The retention chain (docs/protocol/retention.md) and the freeze.
 
 use crate::cases::access::give_grant;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob::{Position, Request, Response};

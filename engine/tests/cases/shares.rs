@@ -1,8 +1,8 @@
 //! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/reference/limits.md).
 
-use drover_common::time::WallTime;
 use drover_engine::Config;
 use drover_engine::weald::tenant::Request;
+use drover_media::time::WallTime;
 use drover_storage::RealmId;
 use drover_test_host::weald::*;
 use drover_wire::id::CallId;

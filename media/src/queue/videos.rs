@@ -9,7 +9,7 @@
 
 use super::QueuedFrame;
 use crate::frame::{VideoId, VideoPiece};
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use drover_wire::weald::video::Mark;
 use std::collections::VecDeque;
 

@@ -12,7 +12,7 @@
 //!
 //! Only the first row shows that sending less makes later frames younger.
 
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use std::ops::Range;
 
 /// An answer is late if it takes this much longer than the path's round trip.

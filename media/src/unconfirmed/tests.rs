@@ -1,7 +1,7 @@
 //! Calls in virtual time, over a path whose queue has no end.
 
 use super::*;
-use drover_common::time::MonoTime;
+use crate::time::MonoTime;
 use std::ops::Range;
 
 const FRAME_BYTES: u64 = 200;

@@ -1,9 +1,9 @@
 //! A call in virtual time, whose sender follows [`Unconfirmed`] as the relay or a client library does.
 
 use crate::way::{HEADER_BYTES, Shape, Way};
-use drover_common::time::MonoTime;
 use drover_media::Unconfirmed;
 use drover_media::limits::QUEUE_AGE_MS_MAX;
+use drover_media::time::MonoTime;
 use std::collections::VecDeque;
 use std::ops::Range;
 

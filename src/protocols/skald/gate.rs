@@ -3,9 +3,9 @@
 
 use super::text_page;
 use crate::config::{Config, Key};
-use drover_common::time::MonoTime;
 use drover_engine::core::budget::Window;
 use drover_engine::core::refusal_log::RefusalLog;
+use drover_media::time::MonoTime;
 use drover_transport::source::{self, Network};
 use drover_transport::{Gate, Page, Upgrade};
 use std::collections::HashMap;

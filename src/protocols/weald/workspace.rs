@@ -9,9 +9,9 @@
 use crate::config::Config;
 use crate::config::handoff_key::{HandoffKey, SealError};
 use crate::config::sections::tls::MissedHost;
-use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap::{self, Handoff, Minted};
 use drover_engine::weald::workspace_id;
+use drover_media::time::WallTime;
 use drover_storage::control::Outcome;
 use drover_storage::{Generation, Partition, RealmId, Store};
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! The hub's engine on a store in memory and a virtual clock.
 
 use crate::federation::*;
-use drover_common::time::WallTime;
 use drover_engine::Flow;
 use drover_engine::core::disk_budget::DiskBudget;
 use drover_engine::federation::{Config, Hub, Metrics, PROTOCOL, trust_update};
+use drover_media::time::WallTime;
 use drover_storage::memory::Memory;
 use drover_test_host::{C, Host, Store, shard_with};
 use drover_wire::federation::Trust;

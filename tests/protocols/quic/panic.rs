@@ -2,9 +2,9 @@
 
 use crate::quic::peer::*;
 use drover_client::{Endpoint, Founding, Identity, Tls};
-use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap;
 use drover_engine::{Config, Directory};
+use drover_media::time::WallTime;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store};
 use drover_transport::quic::{Application, QuicListener};

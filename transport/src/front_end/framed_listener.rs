@@ -9,9 +9,9 @@ use crate::config::BindError;
 use crate::limits::connections::{ConnectionLimit, Permit};
 use crate::limits::source;
 use bytes::BytesMut;
-use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::Protocol;
+use drover_media::time::MonoTime;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

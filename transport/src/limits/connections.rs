@@ -8,7 +8,7 @@
 //! workspace holds many, so that the last ones remain for other workspaces (docs/reference/limits.md).
 
 use drover_common::shares::may_take_more;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};

@@ -8,9 +8,9 @@
 //! A queue beyond the next hop, such as a proxy's buffer, accepts every quantum at once and so hides a slow path.
 //! [`Unconfirmed`] detects such queues by pinging the peer, and holds quanta back as well.
 
-use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Capacity, Outbox};
 use drover_media::limits::QUEUE_AGE_MS_MAX;
+use drover_media::time::MonoTime;
 use drover_media::{Drops, MediaQueue, Reason, Unconfirmed};
 use std::mem;
 

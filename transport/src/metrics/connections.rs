@@ -1,9 +1,9 @@
 //! What a shard measures of each connection, and the types in which [`Relay::connections`](crate::Relay::connections)
 //! reports it. The meters are one dense array beside the connection table, so ranking them touches no connection.
 
-use drover_common::time::MonoTime;
 use drover_engine::ConnId;
 use drover_engine::core::{PagedVec, Protocol};
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 
 /// Rates are averages over this time. It is a power of two, so that finding the current window, which every count

@@ -16,9 +16,9 @@ use crate::front_end::listen;
 use crate::limits::source::ProxyHeader;
 use crate::metrics::connections::Meter;
 use bytes::BytesMut;
-use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::{CloseHow, CloseReason, ConnId, ConnPhase};
+use drover_media::time::MonoTime;
 use std::net::{SocketAddr, TcpStream};
 use std::{io, mem};
 

@@ -9,9 +9,9 @@ use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::metrics::causes::ConnFacts;
-use drover_common::time::MonoTime;
 use drover_engine::Cause;
 use drover_engine::core::{CloseHow, ConnId, ConnPhase, RefusedRequest};
+use drover_media::time::MonoTime;
 
 /// No proxy's idle timeout is shorter than this. A client that drops its socket right after its last answer is not
 /// taken for one that was cut off.

@@ -28,9 +28,9 @@ use crate::shard::logins::Progress;
 use crate::shard::schedule::{Account, Tenant};
 use crate::shard::sockets::Socket;
 use bytes::{Bytes, BytesMut};
-use drover_common::time::MonoTime;
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
+use drover_media::time::MonoTime;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -2,7 +2,6 @@
 //! any effect. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
-use drover_common::time::MonoTime;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::event::RequestId;
 use drover_engine::core::outbox::{Outbound, cost};
@@ -10,6 +9,7 @@ use drover_engine::core::{Answer, Request};
 use drover_engine::core::{Caller, Opening, Placement, Protocol, RpcError};
 use drover_engine::weald::code::CodeCheck;
 use drover_engine::{Cause, ConnId, Effects, Event, Flow, Inbound, Now, Rules};
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use drover_wire::ws::binary_head;

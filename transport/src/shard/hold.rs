@@ -6,8 +6,8 @@
 //! [pressure](super::pressure) decides how far off that is.
 
 use bytes::Bytes;
-use drover_common::time::MonoTime;
 use drover_engine::ConnId;
+use drover_media::time::MonoTime;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;

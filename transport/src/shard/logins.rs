@@ -17,8 +17,8 @@ use super::io::ShardIo;
 use super::schedule::Class;
 use super::turn::Turn;
 use crate::driver::Driver;
-use drover_common::time::MonoTime;
 use drover_engine::{Cause, ConnId};
+use drover_media::time::MonoTime;
 use std::collections::BTreeSet;
 use std::time::Instant;
 

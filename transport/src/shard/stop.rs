@@ -4,7 +4,7 @@
 //! failed, for the program to see.
 
 use crate::shard::mailbox::{Mailbox, ShardEvent};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 

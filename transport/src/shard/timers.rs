@@ -1,7 +1,7 @@
 //! The transport's own deadlines. Timers are never cancelled: one that no longer applies is ignored when it expires.
 
-use drover_common::time::MonoTime;
 use drover_engine::ConnId;
+use drover_media::time::MonoTime;
 
 /// The kinds of deadline that the transport sets for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

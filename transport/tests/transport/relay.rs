@@ -1,9 +1,9 @@
 //! The transport and the real engine together, over real sockets.
 
 use drover_client::Identity;
-use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap::{Banner, mint};
 use drover_engine::{Config, Directory};
+use drover_media::time::WallTime;
 use drover_storage::control::Outcome;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store};

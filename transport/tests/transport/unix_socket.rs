@@ -5,10 +5,10 @@
 mod example;
 
 use drover_client::{Endpoint, Founding, Identity};
-use drover_common::time::WallTime;
 use drover_engine::core::shard_of;
 use drover_engine::weald::bootstrap;
 use drover_engine::{Config, Directory};
+use drover_media::time::WallTime;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store, wait};
 use drover_test_support::login;

@@ -12,7 +12,7 @@ use crate::core::{
     RequestId, Rules,
 };
 use bytes::Bytes;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_storage::memory::Memory;
 use drover_wire::trueseal::{self as wire, BlobId, Key, Reason, Response};
 use std::collections::VecDeque;

@@ -12,7 +12,7 @@ use crate::weald::realm::records::{Invite, Refreshed};
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::invite::Record;

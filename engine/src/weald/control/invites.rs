@@ -4,7 +4,7 @@ use crate::core::outbox::Outbound;
 use crate::weald::message;
 use crate::weald::realm::Realm;
 use crate::weald::realm::records::{Invite, InviteState};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_wire::id::Token;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::invite_admin::{RefreshAnswer, Response, State, Summary};

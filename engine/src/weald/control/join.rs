@@ -21,7 +21,7 @@ use crate::weald::realm::code::CodeCheck;
 use crate::weald::realm::records::{Attempt, Grant, Invite, Seat};
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::error::Code;

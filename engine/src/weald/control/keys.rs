@@ -21,7 +21,7 @@ use crate::weald::realm::records::{PackageEntry, PackageList};
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{Hash, PublicKey};

@@ -11,7 +11,7 @@ use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
 use crate::weald::realm::records::{Invite, InviteState};
 use crate::weald::realm::{Admission, Realm};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_wire::id::{EntryHash, PublicKey, Token};
 use drover_wire::weald::invite_admin::Response;
 use hashbrown::HashSet;

@@ -22,7 +22,7 @@ use crate::weald::realm::tenant_policy::Intent;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, Write};
 use drover_wire::cbor::Writer;

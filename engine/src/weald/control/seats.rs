@@ -12,7 +12,7 @@ use crate::weald::context::origin::{Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
 use crate::weald::realm::records::{Grant, Invite, InviteState, Seat};
 use crate::weald::realm::{Realm, records};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
 use drover_wire::weald::join::Response;

@@ -17,7 +17,7 @@ use crate::weald::realm::records::WakeRow;
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::EntryHash;
 use drover_wire::weald::error::Code;

@@ -33,7 +33,7 @@ use crate::weald::realm::group::{Group, Loaded, RunItem};
 use crate::weald::realm::{Device, Realm};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::stream::Kind;
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};

@@ -34,7 +34,7 @@ use crate::weald::control::keys::TakenPackages;
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::object_store::Blobs;
 use crate::weald::realm::sweep::Depth;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use orders::{Asker, Progress};

@@ -6,7 +6,7 @@
 //! has more than three allowances beyond a limit.
 
 use crate::core::budget::Minute;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::{Hash, PublicKey};
 use hashbrown::HashSet;
 

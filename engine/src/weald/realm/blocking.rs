@@ -3,7 +3,7 @@
 use super::directory::Directory;
 use super::inspect::TransparencyLog;
 use super::{Realm, records};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Names;
 use drover_storage::{Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::Token;

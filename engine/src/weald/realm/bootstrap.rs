@@ -8,7 +8,7 @@ use super::records;
 use super::records::{Genesis, Invite, InviteState};
 use super::tenant_policy::{Limit, TenantPolicy};
 use crate::weald::limits::BOOTSTRAP_MS;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::RealmId;
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind};
 use drover_wire::id::{Hash, PublicKey, Signature, Token};

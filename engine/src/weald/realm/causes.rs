@@ -4,7 +4,7 @@ use super::Realm;
 use super::records::{InviteState, VoidReason};
 use super::tenant_policy::State;
 use crate::core::Cause;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_wire::id::{EntryHash, Token};
 
 /// The most removed devices that a workspace remembers while it is in memory. The store has no list of them, so a

@@ -15,7 +15,7 @@
 use crate::core::Cause;
 use crate::weald::limits::ROTATION_PAUSE_MS;
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_wire::id::{EntryHash, Hash, PublicKey, Salt};
 use drover_wire::weald::access;
 use drover_wire::weald::access::{AccessSet, Quorum, quorum_message};

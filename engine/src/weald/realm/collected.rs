@@ -1,7 +1,7 @@
 //! The results of a collector pass (docs/reference/monitoring.md). They hold only counts, never identifiers.
 
 use crate::weald::metrics::Metrics;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use minicbor::{Decode, Encode};
 use std::ops::AddAssign;
 

@@ -3,7 +3,7 @@
 use super::Realm;
 use super::meter::Totals;
 use super::tenant_policy::{LIMIT_MAX, Limit, OwnLimits, State, control_limit};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::Generation;
 
 /// What a workspace holds. It changes only while the workspace is loaded.

@@ -10,7 +10,7 @@ use crate::core::outbox::Outbound;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::{BACKLOG_ENTRIES_MAX, BACKLOG_MINUTES, PUSH_HEADS_BYTES_MAX};
 use bytes::Bytes;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_storage::ids::Summary;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::{GroupId, Hash};

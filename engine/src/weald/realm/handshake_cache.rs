@@ -6,7 +6,7 @@
 
 use crate::weald::ids::GroupIdx;
 use bytes::Bytes;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::log::Record;
 use std::collections::BTreeSet;
 

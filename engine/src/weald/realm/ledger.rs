@@ -8,7 +8,7 @@ use crate::core::budget::Minute;
 use crate::weald::ids::workspace_name;
 use crate::weald::limits::DAY_MS;
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::StoreError;
 use drover_storage::blob::{URL_LIFETIME_S, UploadId};
 use drover_storage::control::Write;

@@ -6,7 +6,7 @@
 //! its next pong the device is *silent*, and counts as absent.
 
 use crate::core::wake::Category;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::EntryHash;
 use std::collections::{BTreeMap, BTreeSet};
 

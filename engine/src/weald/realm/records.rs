@@ -3,7 +3,7 @@
 
 use crate::weald::limits::CODE_COOLDOWN_MS;
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::StoreError;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};

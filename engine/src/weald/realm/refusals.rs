@@ -1,7 +1,7 @@
 //! How often each limit has refused a workspace's clients.
 
 use crate::weald::metrics::Limit;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use minicbor::encode::Write;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use std::collections::VecDeque;

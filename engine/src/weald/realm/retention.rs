@@ -11,7 +11,7 @@ use super::records;
 use crate::core::Cause;
 use crate::weald::limits::{CONFLICTING_CONTROLS_MAX, REFUSED_MANIFESTS_KEPT};
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Write;
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash, PublicKey};

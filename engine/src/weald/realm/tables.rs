@@ -7,7 +7,7 @@ use super::handshake_cache::CacheSizes;
 use super::tenant_policy::State;
 use crate::core::{RealmSlot, Realms};
 use crate::weald::ids::{GroupIdx, RealmIdx, Table};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_wire::id::GroupId;
 use hashbrown::HashMap;

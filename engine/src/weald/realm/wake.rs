@@ -6,7 +6,7 @@ pub use crate::core::wake::{Category, Wake, WakeHandle};
 use super::receipts::Categories;
 use super::records::WakeRow;
 use crate::core::event::Now;
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_wire::id::EntryHash;
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use crate::weald::context::env::Env;
 use crate::weald::realm::Realm;
 use crate::weald::realm::receipts::{Categories, Step};
 use crate::weald::realm::tables::RealmTable;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_wire::id::EntryHash;
 
 impl Realtime {

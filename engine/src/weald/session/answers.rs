@@ -19,7 +19,7 @@ use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::sync::Arc;
 
 /// Sends a reply on a group's stream, or on the connection itself if `group` is `None`.

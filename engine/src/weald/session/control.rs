@@ -24,7 +24,7 @@ use crate::weald::realm::records::{StoredWrap, WakeRow};
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Posted, Waiter, Weald, message};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::RealmId;
 use drover_wire::id::{PublicKey, Token};
 use drover_wire::weald::access::AccessSet;

@@ -17,7 +17,7 @@ use crate::weald::realm::tables::RealmTable;
 use crate::weald::realm::{Admission, Realm};
 use crate::weald::refusal::Refusal;
 use crate::weald::{SWEEP_MS, Waiter, Weald};
-use drover_common::time::{MonoTime, WallTime};
+use drover_media::time::{MonoTime, WallTime};
 use drover_wire::weald::error::Code;
 
 /// The most timers that are run in one turn. The others stay due, so the next turn follows at once.

@@ -15,7 +15,7 @@ use crate::weald::realm::loads::RealmIo;
 use crate::weald::realm::records;
 use crate::weald::refusal::Refusal;
 use crate::weald::{Pending, Posted, Then, Waiter, Weald};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::{Owner, SLOTS, Slot, SlotSet};
 use drover_storage::control::Names;
 use drover_storage::{Generation, Partition, RealmId};

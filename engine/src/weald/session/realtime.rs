@@ -9,8 +9,8 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
 use crate::weald::realtime::{Realtime, live};
 use bytes::Bytes;
-use drover_common::time::MonoTime;
 use drover_media::MediaFrame;
+use drover_media::time::MonoTime;
 use drover_wire::id::{CallId, GroupId};
 
 /// How long a participant has to show a sign of life, once another connection of its device has joined its call.

@@ -12,7 +12,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::tenant_policy::State;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Owner, Slot};
 use std::collections::BTreeMap;

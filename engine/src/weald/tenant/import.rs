@@ -14,7 +14,7 @@ use crate::weald::realm::retention::{
     Retention, chains_partition, control_key, destruction_name, manifest_key,
 };
 use crate::weald::realm::{records, retention};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::archive::Item;
 use drover_storage::control::{DirectoryKind, Write};
 use drover_storage::stream::{Kind, Stream};

@@ -12,7 +12,7 @@ use crate::weald::metrics::Limit;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
 use crate::weald::realm::refusals::Refusals;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::cluster::Owner;
 use drover_storage::control::{ControlBatch, Outcome};
 pub(super) use drover_storage::workspaces::TOTALS_KEY as TOTALS;

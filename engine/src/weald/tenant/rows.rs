@@ -13,7 +13,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::figures::{Cached, Version};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::{Generation, RealmId};
 
 /// Why a workspace's contents and usage cannot be shown in the operator's list.

@@ -8,7 +8,7 @@ use super::window::Window;
 use crate::clock;
 use crate::driver::tcp_state;
 use crate::limits::source;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;

@@ -18,10 +18,10 @@ use crate::front_end::multiplexer::{
 };
 use crate::limits::connections::Permit;
 use bytes::Bytes;
-use drover_common::time::MonoTime;
 use drover_engine::core::outbox::{Capacity, Outbound, Outbox};
 use drover_engine::core::streams::{StreamNumber, TrafficClass};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
+use drover_media::time::MonoTime;
 use drover_media::{Drops, QueueLimit, Reason};
 use drover_storage::cluster::Slot;
 use drover_wire::quic::Features;

@@ -9,7 +9,7 @@ use super::state::{Command, Writer, lock};
 use crate::clock;
 use crate::front_end::quic::quinn_internals::fence::{Fence, fenced};
 use bytes::{Bytes, BytesMut};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};

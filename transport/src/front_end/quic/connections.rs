@@ -18,7 +18,7 @@ use super::stats::Count;
 use super::udp::{LARGE_BYTES, Packet};
 use crate::clock;
 use crate::front_end::multiplexer::ChannelId;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use hashbrown::HashMap;
 use quinn_proto::{ConnectionEvent, ConnectionHandle, EndpointEvent};
 use std::collections::VecDeque;

@@ -31,8 +31,8 @@ use crate::limits::unsent::UnsentLimit;
 use budgets::Budgets;
 use bytes::Bytes;
 use datagrams::Datagrams;
-use drover_common::time::MonoTime;
 use drover_engine::core::outbox::Outbox;
+use drover_media::time::MonoTime;
 use drover_media::{Drops, MediaQueue, Reason, Unconfirmed};
 use elastic::Elastic;
 use quinn_proto::{Connection, PathStats, Transmit};
@@ -176,7 +176,7 @@ impl SendScheduler {
     /// Whether output is held back until the peer acknowledges something. An incoming acknowledgement must then be
     /// handled at once.
     pub(super) fn is_shut(&self) -> bool {
-        self.is_blocked || self.silence.is_silent() || self.limit.unconfirmed.is_holding()
+        self.wait(false).is_some()
     }
 
     /// Why the scheduler [holds output back](Self::is_shut), if it does. `is_capped` says whether the cap for slow

@@ -21,8 +21,8 @@ use super::connection::{Input, QuicConnection};
 use super::{Application, QuicListener, Tuning, port};
 use crate::config::TlsSource;
 use bytes::BytesMut;
-use drover_common::time::MonoTime;
 use drover_engine::ConnId;
+use drover_media::time::MonoTime;
 use quinn_proto::crypto::rustls::QuicClientConfig;
 use quinn_proto::{
     ClientConfig, Connection, ConnectionError, DatagramEvent, EcnCodepoint, Endpoint, Event, ServerConfig,

@@ -10,7 +10,7 @@ use super::identity::{DAY_S, Identity, Leaf, read};
 use super::resolver::{ACME_ALPN, ChallengeAnswer, Hosts, Resolver};
 use crate::config::{TlsError, TlsSource};
 use arc_swap::ArcSwap;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::ProducesTickets;

@@ -2,8 +2,8 @@
 
 use crate::cluster::nodes::{Client, LEASE, Node, SECRET, TIMEOUT, form};
 use drover_client::{Endpoint, Founding, Identity};
-use drover_common::time::WallTime;
 use drover_engine::weald::bootstrap;
+use drover_media::time::WallTime;
 use drover_storage::memory::Memory;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
 use drover_test_support::login;

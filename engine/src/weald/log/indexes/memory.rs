@@ -11,7 +11,7 @@ use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::log::Log;
 use crate::weald::realm::group::{Group, Loaded, Need};
 use crate::weald::realm::tables::GroupTable;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::stream::Kind;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,7 +14,7 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Key, Object};
 use crate::weald::realm::object_store::UnmovedUploads;
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::blob::Output;
 use drover_storage::control::Write;
 use drover_wire::id::{GroupId, Hash};

@@ -20,7 +20,7 @@ use crate::weald::realm::retention::{chains_partition, manifest_key};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::blob;
 use drover_storage::blob::{Job, ObjectName, Output, UploadId};
 use drover_wire::id::{GroupId, Hash};

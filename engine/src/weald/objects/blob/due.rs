@@ -14,7 +14,7 @@ use crate::weald::limits::DAY_MS;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::Key;
 use crate::weald::realm::retention::destruction_name;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::copied_at_ms;
 use drover_wire::weald::retention::{Destruction, Policy};
 

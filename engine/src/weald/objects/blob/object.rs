@@ -13,7 +13,7 @@ use crate::weald::ids::DeviceIdx;
 use crate::weald::realm::Realm;
 use crate::weald::realm::ledger::{Budget, Key, LIFETIME_MS, Object, Upload};
 use crate::weald::refusal::Refusal;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::blob::{Access, Job, ObjectName, Output, PART_BYTES, URL_LIFETIME_S};
 use drover_wire::id::{EntryHash, GroupId, Hash};
 use drover_wire::weald::access::LIST_MAX;

@@ -16,7 +16,7 @@ use crate::weald::realm::collected::Collected;
 use crate::weald::realm::ledger::{Key, Ledger};
 use crate::weald::realm::object_store::{Blobs, Completion, UnmovedUploads};
 use crate::weald::refusal::{FrameTag, Refusal};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
 use drover_storage::control::Write;

@@ -13,7 +13,7 @@ use crate::weald::context::rpc::{RPC_BYTES_MAX, Rpc};
 use crate::weald::objects::blob::operator::{restore_marker_realm, spend_restore_marker};
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::sweep::Depth;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::RealmId;
 use drover_storage::control::Names;
 

@@ -11,7 +11,7 @@ use crate::weald::context::Context;
 use crate::weald::context::env::Env;
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::sweep::Depth;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use drover_storage::{Generation, RealmId};
 use minicbor::{Decode, Encode};
 use std::collections::VecDeque;

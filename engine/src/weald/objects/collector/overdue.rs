@@ -8,7 +8,7 @@ use crate::core::{Answer, Request};
 use crate::weald::context::Context;
 use crate::weald::limits::DAY_MS;
 use crate::weald::realm::collected::Overdue;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::Names;
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{RealmId, StoreError};

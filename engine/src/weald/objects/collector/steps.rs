@@ -10,7 +10,7 @@ use crate::weald::realm::records::{Invite, InviteState, PackageList, Seat, Store
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::control::{ControlBatch, Write};
 use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{EntryHash, Hash, Nonce, Token};

@@ -4,7 +4,7 @@
 //! until the next envelope can have become overdue. Sequence numbers have gaps, so it counts the entries of the index.
 
 use crate::core::{Answer, Request};
-use drover_common::time::WallTime;
+use drover_media::time::WallTime;
 use drover_storage::log::Record;
 use drover_storage::stream::Stream;
 use drover_storage::{Generation, RealmId, StoreError};

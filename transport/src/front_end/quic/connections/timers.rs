@@ -4,7 +4,7 @@
 //! and is moved to its right place only when it has become the first in the list.
 
 use super::{ConnectionKey, Connections};
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use std::collections::BTreeSet;
 use std::time::Instant;
 

@@ -2,8 +2,8 @@
 //! oldest.
 
 use bytes::Bytes;
-use drover_common::time::MonoTime;
 use drover_media::limits::QUEUE_AGE_MS_MAX;
+use drover_media::time::MonoTime;
 use drover_media::{Drops, Reason};
 use quinn_proto::Connection;
 use std::collections::VecDeque;

@@ -4,7 +4,7 @@
 use super::path_model::PathModel;
 use crate::clock;
 use crate::front_end::quic::quinn_internals::round_trip::Acknowledgement;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use quinn_proto::Connection;
 use std::time::Instant;
 

@@ -9,6 +9,7 @@
 //!
 //! Within this file, times are seconds since the model was made, and rates are bytes per second.
 
+use crate::front_end::quic::quinn_internals::pacing::ACK_DELAY_MAX;
 use crate::front_end::quic::quinn_internals::round_trip::Acknowledgement;
 use std::collections::VecDeque;
 use std::mem;
@@ -20,7 +21,7 @@ const TARGET_S: f64 = 0.020;
 /// model would not notice its own queue.
 const QUEUED_S: f64 = 0.005;
 /// The longest that a peer usually delays an acknowledgement.
-const ACK_DELAY_S: f64 = 0.025;
+const ACK_DELAY_S: f64 = ACK_DELAY_MAX.as_secs_f64();
 /// What the path carries in this much more time may be in flight, so that a delayed acknowledgement stops nothing.
 const ACK_WAIT_S: f64 = 0.035;
 /// With too many bytes in flight, one more packet may leave after this long. Not every loss is reported to the model,

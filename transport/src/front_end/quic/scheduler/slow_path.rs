@@ -1,6 +1,6 @@
 //! Recognises a very slow network path, and caps the congestion window on it.
 
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use quinn_proto::Connection;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! cap for slow paths.
 
 use crate::front_end::quic::quinn_internals::controller;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use quinn_proto::Connection;
 
 /// How often the congestion controller is told of the video. A change of the path replaces the controller.

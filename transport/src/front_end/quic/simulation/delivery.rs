@@ -273,7 +273,7 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drover_common::time::MonoTime;
+    use drover_media::time::MonoTime;
 
     /// Whether a connection may wait for its turn after so many messages of about 130 bytes.
     fn may_wait(messages: u32, stream_window: u32, carries_media: bool) -> bool {

@@ -2,7 +2,7 @@
 
 use super::super::tuning::{Congestion, Recovery};
 use super::*;
-use drover_common::time::MonoTime;
+use drover_media::time::MonoTime;
 use quinn_proto::Dir;
 
 fn start(tls: &rustls::ServerConfig, drops: impl FnMut(&Transmit) -> bool + 'static) -> Pair {

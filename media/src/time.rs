@@ -4,7 +4,7 @@
 //! converts to the other. A length of time is a plain `u64`, whose name ends in `_ms`.
 //!
 //! ```
-//! use drover_common::time::MonoTime;
+//! use drover_media::time::MonoTime;
 //!
 //! let began_at = MonoTime::from_ms(1_000);
 //! let due_at = began_at + 250;
@@ -16,7 +16,7 @@
 //! Points on different clocks cannot be compared:
 //!
 //! ```compile_fail,E0308
-//! use drover_common::time::{MonoTime, WallTime};
+//! use drover_media::time::{MonoTime, WallTime};
 //!
 //! let is_earlier = MonoTime::ZERO < WallTime::ZERO;
 //! ```
