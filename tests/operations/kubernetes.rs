@@ -39,6 +39,8 @@ impl Kubernetes {
         });
         for (name, content) in [
             ("config", config.to_string()),
+            // The manual's procedures read this file, and must keep the release's values that it lacks.
+            ("drover.yaml", "{}".into()),
             ("private.pem", key.serialize_pem()),
             ("public.pem", key.public_key_pem()),
             ("tokens", "test,operator,1,system:masters\n".into()),
@@ -90,6 +92,7 @@ impl Kubernetes {
         let mut command = Command::new("sh");
         command
             .args(["-ec", script])
+            .current_dir(self.home.path())
             .env_clear()
             .env("HOME", self.home.path());
         command.env("PATH", std::env::var_os("PATH").unwrap());

@@ -33,6 +33,11 @@ fn installed(values: &str) -> Controlled {
     kubernetes
 }
 
+/// Replaces the operator's file of values.
+fn write_values(kubernetes: &Controlled, values: &str) {
+    fs::write(kubernetes.api.home.path().join("drover.yaml"), values).unwrap();
+}
+
 /// Checks that there are so many pods, and that each uses a claim of its own with this class and size.
 #[track_caller]
 fn assert_volumes(kubernetes: &Controlled, nodes: usize, class: &str, size: &str) {
@@ -110,7 +115,7 @@ fn a_cluster_s_volumes_change_on_every_node_with_one_node_down_at_most() {
             .all(|pod| data_claim(pod).is_none())
     );
     assert!(kubernetes.list("pvc").is_empty());
-    assert_eq!(follow(REPLACE), 3);
+    write_values(&kubernetes, "persistence: {storageClass: fast}");
     assert_eq!(follow(ON), 2);
     assert_volumes(&kubernetes, 3, "fast", "40Gi");
     assert_rolls_out(&kubernetes, "third");
@@ -154,10 +159,10 @@ fn a_single_node_s_volume_grows_and_moves_to_another_class() {
 
     let upgrade = block("operating/kubernetes.md", "helm upgrade").replace("deploy/helm/drover", CHART);
     let values = "{hostname: relay.example, image: {repository: registry.example/drover}, persistence: {storageClass: fast}}";
-    fs::write(kubernetes.api.home.path().join("drover.yaml"), values).unwrap();
+    write_values(&kubernetes, values);
     // The steps that back up need a running container.
     for step in steps(MOVE).iter().filter(|step| !step.contains("kubectl exec")) {
-        kubernetes.run(&format!("cd\n{step}"));
+        kubernetes.run(step);
     }
     kubernetes.run(ROLLOUT);
     assert_volumes(&kubernetes, 1, "fast", "20Gi");
@@ -169,7 +174,7 @@ fn a_single_node_s_volume_grows_and_moves_to_another_class() {
     assert_eq!(used, [("drover-restore", Some("data-drover-0"))]);
     // Only a kubelet has the log.
     kubernetes.run(&restore[1].replace("kubectl logs drover-restore\n", ""));
-    kubernetes.run(&format!("cd\n{upgrade}"));
+    kubernetes.run(&upgrade);
     assert_rolls_out(&kubernetes, "next");
     assert_volumes(&kubernetes, 1, "fast", "20Gi");
 }
