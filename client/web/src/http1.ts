@@ -28,20 +28,22 @@ interface Globals {
   process?: { getBuiltinModule?(name: string): { WebSocket?: unknown } | undefined };
 }
 
+/** The two functions by which the library reaches a relay. */
+type Client = "fetch" | "WebSocket";
+
 /**
  * Returns the options that make Node's `fetch` or WebSocket use HTTP/1.1. `onUpgrade` gets what carries a WebSocket, just
  * before that opens.
  *
- * Returns nothing in another runtime, and if the program has replaced `fetch` or `WebSocket`. A replacement may bring
- * its own proxy, which these options would override, or may not understand them at all.
+ * Returns nothing in another runtime, and if the program has replaced that client. A replacement may bring its own
+ * proxy, which these options would override, or may not understand them at all.
  */
-export function overHttp1(onUpgrade?: (carrier: Carrier) => void): object | undefined {
-  // The order of these checks matters. When Node loads its undici, that replaces the dispatcher of undici 6, and with it
-  // the program's proxy. Reading `WebSocket` loads it only if that is Node's, but `node:http` always does.
-  const { WebSocket } = globalThis;
-  const { [GLOBAL_DISPATCHER]: programsDispatcher, process } = globalThis as Globals;
-  if (!programsDispatcher?.compose || !hasNodesFetch()) return undefined;
-  if (WebSocket !== process?.getBuiltinModule?.("node:http")?.WebSocket) return undefined;
+export function overHttp1(client: Client, onUpgrade?: (carrier: Carrier) => void): object | undefined {
+  // The order of these steps matters. When Node loads its undici, that replaces the dispatcher of undici 6, and with it
+  // the program's proxy. Reading `WebSocket` loads it only if that is Node's, but `isNodes` may do so in any case.
+  Reflect.get(globalThis, "WebSocket");
+  const { [GLOBAL_DISPATCHER]: programsDispatcher } = globalThis as Globals;
+  if (!programsDispatcher?.compose || !isNodes(client)) return undefined;
 
   const dispatcher = programsDispatcher.compose((dispatch) => (options, handler) => {
     // The handler is changed in place, because a copy would lack the methods of its class.
@@ -55,7 +57,8 @@ export function overHttp1(onUpgrade?: (carrier: Carrier) => void): object | unde
   return { dispatcher };
 }
 
-/** Whether `fetch` is Node's own. No module exports that to compare with, so it is known by the module that it loads. */
-function hasNodesFetch(): boolean {
-  return Function.prototype.toString.call(fetch).includes("internal/deps/undici/undici");
+/** Whether a client is Node's own. No module exports `fetch` to compare with, so that is known by the module that it loads. */
+function isNodes(client: Client): boolean {
+  if (client === "fetch") return Function.prototype.toString.call(fetch).includes("internal/deps/undici/undici");
+  return WebSocket === (globalThis as Globals).process?.getBuiltinModule?.("node:http")?.WebSocket;
 }

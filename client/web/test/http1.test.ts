@@ -16,7 +16,10 @@ import { overHttp1 } from "../src/http1.js";
 import { dial } from "../src/relay/transport.js";
 import { SLOW, World } from "./support.js";
 
-test("the WebSocket and the transfers choose HTTP/1.1 where HTTP/2 is offered", SLOW, async (t) => {
+type Attempt = "webSocket" | "download" | "upload" | "resumption";
+
+/** Checks that each of these attempts chooses HTTP/1.1 at a server that also offers HTTP/2. */
+async function assertHttp1(t: TestContext, names: Attempt[]): Promise<void> {
   const { relay } = await World.start(t);
   const cert = await readFile(join(relay.folder, "data", "dev-cert.pem"));
   const key = await readFile(join(relay.folder, "data", "dev-key.pem"));
@@ -41,11 +44,15 @@ test("the WebSocket and the transfers choose HTTP/1.1 where HTTP/2 is offered", 
     upload: () => put(url, { bytes, from: 0 }, watch, ignore),
     resumption: () => askKept(url, bytes.length, watch, false),
   };
-  for (const [name, attempt] of Object.entries(attempts)) {
+  for (const name of names) {
     chosen.length = 0;
-    await assert.rejects(attempt);
+    await assert.rejects(attempts[name]);
     assert.deepEqual(new Set(chosen), new Set(["http/1.1"]), name);
   }
+}
+
+test("the WebSocket and the transfers choose HTTP/1.1 where HTTP/2 is offered", SLOW, async (t) => {
+  await assertHttp1(t, ["webSocket", "download", "upload", "resumption"]);
 });
 
 interface Dispatcher {
@@ -104,6 +111,17 @@ test("a program's own fetch gets no dispatcher, which would override its proxy",
   assert.deepEqual(hasDispatcher, [false]);
 });
 
+test("Node's WebSocket keeps to HTTP/1.1 if only fetch is wrapped, as for tracing", SLOW, async (t) => {
+  const usual = fetch;
+  replaceGlobal(t, "fetch", (url: string, init: RequestInit) => usual(url, init));
+  await assertHttp1(t, ["webSocket"]);
+});
+
+test("Node's fetch keeps to HTTP/1.1 if only WebSocket is replaced", SLOW, async (t) => {
+  replaceGlobal(t, "WebSocket", class extends WebSocket {});
+  await assertHttp1(t, ["download", "upload", "resumption"]);
+});
+
 test("a program's own WebSocket gets only the address", SLOW, async (t) => {
   const { relay } = await World.start(t);
   const calls: unknown[][] = [];
@@ -135,7 +153,7 @@ test("a WebSocket closes if what carries it has no unref, as a stream of HTTP/2 
 
 test("a request gets its answer if its handler is an instance of a class, as under undici 7", async (t) => {
   const origin = await serve(t);
-  const { dispatcher } = overHttp1() as { dispatcher: Dispatcher };
+  const { dispatcher } = overHttp1("fetch") as { dispatcher: Dispatcher };
 
   class Handler {
     readonly #settle: (outcome: unknown) => void;
@@ -169,7 +187,7 @@ test("a program that has undici 6's WebSocket keeps its dispatcher, and with tha
     const key = Symbol.for("undici.globalDispatcher.1");
     const own = (globalThis[key] = {});
     globalThis.WebSocket = class {};
-    overHttp1();
+    overHttp1("WebSocket");
     console.log(globalThis[key] === own);`;
   const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", program]);
   assert.equal(stdout, "true\n");

@@ -180,7 +180,7 @@ export function lost(): RoomError {
 
 /** Asks a server that is not trusted, so it gets no credentials, and by default cannot redirect. */
 function fetchUntrusted(url: string, options: RequestInit): Promise<Response> {
-  return fetch(url, { credentials: "omit", redirect: "error", ...overHttp1(), ...options });
+  return fetch(url, { credentials: "omit", redirect: "error", ...overHttp1("fetch"), ...options });
 }
 
 function headersOf({ bytes: { length }, from }: Remainder): Record<string, string> {

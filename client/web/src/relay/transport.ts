@@ -79,7 +79,7 @@ export function unreachable(relay: string, cause?: unknown): RoomError {
 async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver): Promise<Channel> {
   // Node takes options where a browser takes a list of protocols.
   let carrier: Carrier | undefined;
-  const options = overHttp1((upgraded) => (carrier = upgraded));
+  const options = overHttp1("WebSocket", (upgraded) => (carrier = upgraded));
   const socket = options ? new WebSocket(url, options as string[]) : new WebSocket(url);
   socket.binaryType = "arraybuffer";
 
