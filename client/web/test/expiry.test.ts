@@ -392,3 +392,17 @@ test("a period whose signer has gone does not bring back an earlier one", SLOW, 
   orders.take({ subject: forEver, signer: hex(random(32)), half: "", stored: undefined });
   assert.equal(mia.fileExpiry.days, undefined);
 });
+
+test("a program that freezes the messages that it gets, as Redux does, goes on after an order", SLOW, async (t) => {
+  const world = await World.start(t);
+  const ana = await world.found("Ana");
+  const mia = await world.add(ana, "Mia");
+  mia.on("message", ({ file }) => Object.freeze(file));
+  const file = await send(ana);
+  await flush(ana, mia);
+
+  await ana.deleteFile(file);
+  await flush(ana, mia);
+  await flush(mia, ana);
+  assert.equal((await asSeenIn(mia, file)).hash, file.hash);
+});

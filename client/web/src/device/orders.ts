@@ -203,10 +203,11 @@ export class Orders {
     const deletion = this.deletionOf(file);
     const expiresAt = Math.min(days === undefined ? Infinity : sentAt + days * DAY_MS, deletion?.stored ?? Infinity);
 
-    const dated: { expiresAt?: number; isDeletionPending?: true } = file;
-    if (expiresAt !== Infinity) dated.expiresAt = expiresAt;
-    if (deletion && deletion.stored === undefined && !this.isMoot(deletion.subject)) dated.isDeletionPending = true;
-    else delete dated.isDeletionPending;
+    // The program may have frozen the file, as a store like Redux does. Assigning would then throw, and `Reflect` does not.
+    const isPending = deletion && deletion.stored === undefined && !this.isMoot(deletion.subject);
+    if (expiresAt !== Infinity) Reflect.set(file, "expiresAt", expiresAt);
+    if (isPending) Reflect.set(file, "isDeletionPending", true);
+    else Reflect.deleteProperty(file, "isDeletionPending");
   }
 
   /** The duties ask for this after every change, so it is worked out only when the orders or the roster are new. */

@@ -97,7 +97,8 @@ export interface Attachment {
   readonly group?: string;
   /**
    * When the relay deletes the file, in Unix milliseconds: at the end of its period, counted from the message's time,
-   * or on the date of its deletion. A deletion changes this later, so read the entry again on `change`.
+   * or on the date of its deletion. A deletion changes this later, so read the entry again on `change`. A file that
+   * the program has frozen keeps its earlier date.
    */
   readonly expiresAt?: number;
   /** Set while a host's deletion of the file waits for a second host, and so has no date yet. */
