@@ -118,9 +118,14 @@ export function loadLines(id: string): Line[] {
   return JSON.parse(loadDrafts(id)[ENTERED] ?? "[]") as Line[];
 }
 
+/** Saves a copy of a line, if there is room. The history has another store, so the line can be sent without the copy. */
 export function saveLine(id: string, line: Line): void {
   const others = loadLines(id).filter((other) => other.id !== line.id);
-  saveDraft(id, ENTERED, JSON.stringify([...others, line]));
+  try {
+    saveDraft(id, ENTERED, JSON.stringify([...others, line]));
+  } catch (error) {
+    if (!(error instanceof DOMException && error.name === "QuotaExceededError")) throw error;
+  }
 }
 
 export function forgetLines(id: string, lines: Line[]): void {

@@ -175,3 +175,15 @@ test("a click returns the focus to the box, and a key leaves it where it is", SL
   await ben.shows("#conversations [aria-current]", "Everyone");
   assert.deepEqual([await page.evaluate("document.activeElement.id"), ben.errors], ["text", []]);
 });
+
+test("a line is sent although another page of the origin has filled localStorage", SLOW, async (t) => {
+  const { ben, page, allSent } = await start(t);
+  await ben.type("still here");
+  await page.evaluate(`for (let length = 2 ** 22; length >= 1; length /= 2) {
+    try { localStorage.other = (localStorage.other ?? "") + "x".repeat(length); } catch {}
+  }`);
+  await page.keyboard.press("Enter");
+  await ben.shows(".message", "still here");
+  await page.evaluate("delete localStorage.other");
+  assert.deepEqual(await allSent(), ["still here"]);
+});
