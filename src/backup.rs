@@ -18,6 +18,17 @@
 //! | [`mod@format`] | the bytes of an archive |
 //!
 //! Any part may use [`reporter`], [`scratch`], [`disk_space`], [`relay_watch`] and [`fault`].
+//!
+//! # New data in a backup
+//!
+//! Earlier releases refuse an archive with an unknown file or an unknown `Item` (`storage/src/archive.rs`),
+//! but they ignore unknown fields of the manifest. So prefer such a field.
+//!
+//! An increment from a database skips the messages that nothing can have deleted. **Code that deletes a
+//! group's records must end that promise** in `engine/src/weald/tenant/blocking/exported.rs`.
+//!
+//! A new destination is a variant of `Location`. Search for `Location::`, because locking and pruning would
+//! otherwise silently do nothing.
 
 mod contents;
 mod destination;

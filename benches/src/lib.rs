@@ -24,6 +24,19 @@
 //! | `link` | the emulated network |
 //! | `figure` | the catalogue of figures, latencies and time series |
 //! | `base` | options, errors and small tools |
+//!
+//! # Adding to the bench
+//!
+//! - **A scenario** is a constant `Scenario` with its flags, checks and kinds of row. Copy
+//!   `benches/src/scenario/ingest.rs`, and list it in `table.rs` there. Its function `run` needs to measure
+//!   only one variant.
+//! - **A figure** is an entry in `benches/src/figure/catalogue.rs`. Push its value to a run's `extra`. To
+//!   make it a row's result or give it a target, name it in the scenario's `rows`.
+//! - **A peer** is a file in `benches/src/server/peers/` that starts the server, and an entry in
+//!   `benches/src/server/table.rs`. Add its measurement to `benches/src/scenario/peers.rs`. For calls, its
+//!   client implements `Mapping`.
+//! - **A kind of traffic** is a file in `benches/src/base/traffic/` that implements `Kind` and `Source`, as
+//!   `video.rs` does, and an entry in `BUILT_IN`.
 
 /// Prints a line to standard error. A failed write does not stop the measurement.
 macro_rules! tell {

@@ -1,4 +1,18 @@
-//! The package and the archive under a running systemd, in a container. docs/internals/testing.md says how to make its root.
+//! The package and the archive under a running systemd, in a container.
+//!
+//! These commands make its root, and run these tests together with those of the chart:
+//!
+//! ```sh
+//! # As root, on Debian.
+//! apt install mmdebstrap systemd-container lintian etcd-server jq pebble chromium libnss3-tools
+//! (cd client/web && npm ci)
+//! mmdebstrap --variant=apt --include=systemd-sysv,dbus,sudo,procps,curl bookworm /var/tmp/debian
+//! micromamba create -p /var/tmp/kube -c conda-forge 'kubernetes-helm<4' kubernetes-server kubernetes-client
+//! export PATH=/var/tmp/kube/bin:$PATH DROVER_TEST_SYSTEMD_ROOT=/var/tmp/debian
+//! export DROVER_TEST_RELEASED_PROGRAM=$(tests/services/last-release)   # for the tests of upgrades
+//! export DROVER_TEST_OLD_CLUSTER_PROGRAM=/path/to/drover               # built from 588bd21a
+//! cargo test --test operations -- --include-ignored machine:: first_server:: kubernetes:: lintian
+//! ```
 
 use crate::{FIRST_PACKAGED_RELEASE, LAST_RELEASE, ROOT, block, output, released, require, until};
 use drover_test_support::relay::program;
