@@ -4,6 +4,15 @@
 //! [`dump_since`] writes one realm, or only what has changed.
 //!
 //! A chunk is a CBOR sequence of items. Each item is a number that gives its type, followed by its fields.
+//!
+//! | Type | Fields |
+//! | --- | --- |
+//! | 0 | lowest sequence number for new records; in an increment, 0 ends a run of control records or directory entries |
+//! | 1, control record | partition, key, value |
+//! | 2, directory entry | kind, name, owner, value |
+//! | 3, stream record | sequence number, budget bytes, stream kind, stream key, id, payload |
+//! | 4, head of a stream whose newest record is deleted | sequence number, stream kind, stream key |
+//! | 5, usage | bytes, realm |
 
 mod batch;
 mod contents;

@@ -4,6 +4,9 @@
 //! freeze, which counts in its whole length. For steady video, this is nearly `totalFreezesDuration` of the W3C's
 //! statistics for WebRTC. Those compare a picture with the mean of the last 30, however, by which a sender's pause is a
 //! freeze, and a slide show soon is none.
+//!
+//! A screen is watched from its first picture's due time until `--seconds`, both plus the shortest latency,
+//! or until its last picture is shown if that is later. It never goes back to an older picture.
 
 use std::ops::Range;
 
