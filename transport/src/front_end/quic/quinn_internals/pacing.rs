@@ -6,6 +6,10 @@
 //!
 //! With data waiting, the library sends an acknowledgement only in a packet with that data. Such a packet may therefore
 //! leave ahead of the rate, once the acknowledgement has waited for as long as the peer was promised.
+//!
+//! A connection that keeps receiving may thus send 460 kbit/s even if its rate is lower. The rate never
+//! speeds a connection up, because the window still applies, and so does quinn's own pacing at 1.25 windows
+//! per round trip.
 
 use super::hooks::with_window_max;
 use crate::front_end::quic::tuning::Congestion;
