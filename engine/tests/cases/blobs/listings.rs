@@ -66,6 +66,24 @@ fn a_start_on_an_old_snapshot_lists_only_after_a_day() {
 }
 
 #[test]
+fn a_start_on_a_disk_that_was_rolled_back_lists_only_after_a_day() {
+    let mut m = Media::scheduled();
+    m.listings_in(1);
+
+    m.later(5 * DAY_MS);
+    assert_eq!(m.listings_in(30), [25]);
+}
+
+#[test]
+fn a_relay_that_runs_only_once_a_week_still_lists() {
+    let mut m = Media::scheduled();
+    m.listings_in(1);
+
+    let weeks = [(); 4].map(|()| !m.later(7 * DAY_MS).listings_in(1).is_empty());
+    assert_eq!(weeks, [false, true, false, true]);
+}
+
+#[test]
 fn a_clock_that_was_far_ahead_holds_no_listing_back() {
     let mut m = Media::scheduled();
     let true_time = m.w.now.wall;

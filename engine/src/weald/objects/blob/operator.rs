@@ -15,7 +15,7 @@ use drover_storage::{Partition, RealmId};
 /// would list the object store leave objects without a record alone.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 pub(super) const MARKER: &[u8] = b"restore-marker";
-/// The key of the time from which the wait for the next listing pass counts, in Unix milliseconds.
+/// The key of the record that says since when the next listing pass has been awaited.
 pub(crate) const WAITING_SINCE: &[u8] = b"listing-waits-since";
 
 /// The partition of [`WAITING_SINCE`]. It is in the first slot, whose owner starts the scheduled passes, because only a
