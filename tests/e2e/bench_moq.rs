@@ -188,7 +188,7 @@ fn a_moq_relay_with_another_protocol_is_skipped() {
 
     let why = reason_for_skip(&report);
     assert!(
-        why.contains("does not speak moq-lite-06") && why.contains("moq-relay@0."),
+        why.contains("does not speak moq-lite-06") && why.contains("install-moq-relay"),
         "{why}"
     );
 }
@@ -200,7 +200,7 @@ fn a_moq_relay_that_refuses_its_flags_is_skipped() {
     let report = report_of(with_script(peers(VOICE), &files, script));
 
     let why = reason_for_skip(&report);
-    for part in ["99.0.0", "unknown flag --listen", "cargo install moq-relay@0."] {
+    for part in ["99.0.0", "unknown flag --listen", "install-moq-relay"] {
         assert!(why.contains(part), "{why}");
     }
 }

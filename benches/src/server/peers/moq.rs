@@ -19,10 +19,9 @@ use std::time::Duration;
 use std::{env, thread};
 
 const PROGRAM: &str = "moq-relay";
-/// Installs a release that speaks the bench's version of the protocol, with the runtime and the allocator that need the
+/// How to get a release that speaks the bench's version of the protocol, with the runtime and the allocator that need the
 /// least CPU time.
-const INSTALL: &str =
-    "cargo install moq-relay@0.17.10 --no-default-features --features noq,io-uring,jemalloc";
+const INSTALL: &str = "benches/install-moq-relay in Drover's source installs a release that works";
 /// How long the participants may wait for their subscriptions while none of them gets any further.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The TLS alert by which a server says that it speaks none of the client's protocols (RFC 7301).
@@ -99,7 +98,7 @@ fn find(args: &Options) -> Result<Installed, Unusable> {
         passed_over.push(format!("Not on {}, because {last_reason}.", runtime.name));
     }
     Err(Unusable::Refuses(format!(
-        "release {version} cannot be measured, because {last_reason}; this one works: {INSTALL}"
+        "release {version} cannot be measured, because {last_reason}; {INSTALL}"
     )))
 }
 
