@@ -11,6 +11,7 @@ use crate::protocols::weald::workspace::{hex, now_ms};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::removal::{DELETING, REMOVED, placeholder};
 use drover_engine::weald::tenant::{Tenant, stored_id};
+use drover_engine::weald::transfer::FIRST_SEQ;
 use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
@@ -29,46 +30,83 @@ const LISTED_PARTITIONS: usize = 256;
 struct Bill {
     expires_ms: u64,
     document: Value,
+    /// The workspace's last import before this deletion. The bills of release 0.13.0 and earlier lack it.
+    last_import: Option<LastImport>,
+}
+
+/// Identifies the import that last wrote a workspace, by the record `FIRST_SEQ`, which each import raises. A restored
+/// workspace has its old id, so only this tells its deletions apart.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(super) struct LastImport(u64);
+
+impl LastImport {
+    /// The workspace was never imported, or its removal has cleared the record.
+    const NONE: Self = Self(0);
+
+    pub(super) fn read(store: &dyn Store, realm: &RealmId) -> Result<Self, StoreError> {
+        let record = wait(|done| store.get(Partition::main(realm.clone()), FIRST_SEQ.into(), done))?;
+        let first_seq = record.and_then(|record| record.first_chunk().copied());
+        Ok(first_seq.map_or(Self::NONE, |bytes| Self(u64::from_be_bytes(bytes))))
+    }
+}
+
+impl Bill {
+    /// Whether this is the bill of the deletion that is under way, and not that of an earlier one under the same name.
+    /// `document` and `last_import` are those of the workspace that is being deleted.
+    fn is_current(&self, document: &Value, last_import: LastImport) -> bool {
+        let was_restored = match self.last_import {
+            Some(billed) => last_import > billed,
+            // An erased workspace can only be here because it was restored.
+            None => !self.document["erased"].is_null(),
+        };
+        self.document["id"] == document["id"] && !was_restored
+    }
+
+    /// The document, with the workspace's name put back.
+    fn into_document(mut self, realm: &RealmId) -> Value {
+        if let Value::Object(fields) = &mut self.document {
+            fields.insert("name".into(), inspect::name(realm).into());
+        }
+        self.document
+    }
 }
 
 pub(super) fn bills_partition(realm: &RealmId) -> Partition {
     Partition::new(placeholder(realm), BILLS)
 }
 
-fn unexpired(record: &[u8], now_ms: u64) -> Option<Value> {
+fn unexpired(record: &[u8], now_ms: u64) -> Option<Bill> {
     let bill: Bill = serde_json::from_slice(record).ok()?;
-    (now_ms < bill.expires_ms).then_some(bill.document)
+    (now_ms < bill.expires_ms).then_some(bill)
+}
+
+fn read(store: &dyn Store, realm: &RealmId) -> Result<Option<Bill>, StoreError> {
+    let record = wait(|done| store.get(bills_partition(realm), realm_key(realm).name, done))?;
+    Ok(record.and_then(|record| unexpired(&record, now_ms())))
 }
 
 /// The final JSON document, with the usage totals, of the workspace that was most recently deleted under this name.
 /// `None` if there is none or it has expired.
 pub(super) fn find(store: &dyn Store, realm: &RealmId) -> Result<Option<Value>, StoreError> {
-    let record = wait(|done| store.get(bills_partition(realm), realm_key(realm).name, done))?;
-    let mut document = record.and_then(|record| unexpired(&record, now_ms()));
-    if let Some(Value::Object(fields)) = &mut document {
-        fields.insert("name".into(), inspect::name(realm).into());
-    }
-    Ok(document)
+    Ok(read(store, realm)?.map(|bill| bill.into_document(realm)))
 }
 
 /// Stores the last bill of a workspace that is being deleted, and returns it. If one is already stored for this
-/// workspace, that one is kept and returned, since the removal clears the records from which a new one would be built.
-pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreError> {
+/// deletion, that one is kept and returned, since the removal clears the records from which a new one would be built.
+pub(super) fn keep(store: &dyn Store, tenant: &Tenant, last_import: LastImport) -> Result<Value, StoreError> {
     let realm = &tenant.report.realm;
     let document = inspect::document(tenant);
     let now_ms = now_ms();
-    // A bill with another id is that of an earlier workspace of the same name, and is replaced. So is one that is
-    // erased, since its workspace can only be here because it was restored.
-    let is_current = |kept: &Value| kept["id"] == document["id"] && kept["erased"].is_null();
-    if let Some(kept) = find(store, realm)?.filter(is_current) {
-        return Ok(kept);
+    if let Some(kept) = read(store, realm)?.filter(|kept| kept.is_current(&document, last_import)) {
+        return Ok(kept.into_document(realm));
     }
 
     let mut bill = Bill {
         expires_ms: now_ms + KEPT_MS,
         document: document.clone(),
+        last_import: Some(last_import),
     };
-    // The deleted workspace's name is not stored. `find` puts it back.
+    // The deleted workspace's name is not stored.
     bill.document["name"] = Value::Null;
 
     // Look for expired documents of other deleted workspaces, and remove them in the commit that stores this one.
@@ -171,5 +209,29 @@ mod tests {
     fn a_bill_is_kept_until_it_expires() {
         let record = br#"{"expires_ms":10,"document":{}}"#;
         assert!(unexpired(record, 9).is_some() && unexpired(record, 10).is_none());
+    }
+
+    #[test]
+    fn a_bill_is_current_until_its_workspace_is_restored() {
+        let workspace = serde_json::json!({ "id": "a" });
+        for (fields, last_import, is_current) in [
+            (r#""document":{"id":"a"},"last_import":0"#, 0, true),
+            (r#""document":{"id":"b"},"last_import":0"#, 0, false),
+            (r#""document":{"id":"a"},"last_import":0"#, 5, false),
+            (r#""document":{"id":"a"},"last_import":5"#, 5, true),
+            (r#""document":{"id":"a"},"last_import":5"#, 6, false),
+            // The removal was interrupted after it had cleared the record.
+            (r#""document":{"id":"a"},"last_import":5"#, 0, true),
+            // An unfinished import of an older archive is given up.
+            (r#""document":{"id":"a"},"last_import":5"#, 4, true),
+            // Release 0.13.0 has begun the removal.
+            (r#""document":{"id":"a"}"#, 5, true),
+            (r#""document":{"id":"a","erased":1}"#, 5, false),
+        ] {
+            let record = format!(r#"{{"expires_ms":10,{fields}}}"#);
+            let bill = unexpired(record.as_bytes(), 0).unwrap();
+            let found = bill.is_current(&workspace, LastImport(last_import));
+            assert_eq!(found, is_current, "{fields} after import {last_import}");
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! store an [identity](super::identity), if the start could not.
 
 use super::deletions::{Deletions, Listings, Scope, Served};
-use super::last_bills;
+use super::last_bills::{self, LastImport};
 use super::running::{Running, TIMEOUT};
 use crate::protocols::weald::blob::removal::delete_objects;
 use crate::protocols::weald::inspect;
@@ -49,19 +49,23 @@ impl Running {
         let tenant = self.ask(realm, Request::Delete).await?;
         // A failure to store the final totals is ignored, because a full disk must not keep the operator from deleting.
         // The background removal tries again to store them.
-        let kept = tokio::time::timeout(TIMEOUT, self.keep_bill(&tenant))
-            .await
-            .ok()
-            .flatten();
+        let keeping = async { self.keep_bill(&tenant, self.last_import(realm).await.ok()?).await };
+        let kept = tokio::time::timeout(TIMEOUT, keeping).await.ok().flatten();
         Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
+    }
+
+    async fn last_import(&self, realm: &RealmId) -> anyhow::Result<LastImport> {
+        let store = self.store.clone();
+        let realm = realm.clone();
+        Ok(spawn_blocking(move || LastImport::read(&*store, &realm)).await??)
     }
 
     /// Saves the last bill of a workspace that is being deleted in the store, and returns it. The bill is the JSON that
     /// the operator's routes show for the workspace, with its final usage totals. `None` if it could not be saved.
-    async fn keep_bill(&self, tenant: &Tenant) -> Option<Value> {
+    async fn keep_bill(&self, tenant: &Tenant, last_import: LastImport) -> Option<Value> {
         let store = self.store.clone();
         let tenant = tenant.clone();
-        spawn_blocking(move || last_bills::keep(&*store, &tenant))
+        spawn_blocking(move || last_bills::keep(&*store, &tenant, last_import))
             .await
             .ok()?
             .ok()
@@ -287,12 +291,14 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
         "its name is marked, but its state is not"
     );
 
-    let is_kept = running.keep_bill(&tenant).await.is_some();
+    // This is read only once, since the second attempt to keep the bill comes after its record is cleared.
+    let last_import = running.last_import(realm).await?;
+    let is_kept = running.keep_bill(&tenant, last_import).await.is_some();
     let relay = running.clone();
     let id = realm.clone();
     let generation = tenant.generation;
     spawn_blocking(move || clear(&relay, &id, generation)).await??;
-    if !is_kept && running.keep_bill(&tenant).await.is_none() {
+    if !is_kept && running.keep_bill(&tenant, last_import).await.is_none() {
         tracing::warn!("the final usage of a deleted workspace could not be stored; the audit log has it");
     }
 

@@ -7,6 +7,7 @@ const OBJECT_BYTES: usize = 300_000;
 const ENVELOPE_BYTES: usize = 4000;
 
 /// A tenant, and what its client has counted.
+#[derive(Clone)]
 struct Customer {
     name: &'static str,
     keys: (GroupId, Identity),
@@ -130,6 +131,35 @@ async fn a_months_bill_equals_what_the_clients_counted() {
     assert_ne!(ask(&relay, "GET", &leaves.path(), "", 200)["id"], last["id"]);
     let plotted = &ask(&other, "GET", "/nodes", "", 200)["nodes"][0]["bytes_out"];
     assert!(plotted.as_u64() > Some(moves.bytes_out * 3 / 8), "{plotted}");
+}
+
+/// A restore keeps the tenant's id, so the id does not tell the bills of its deletions apart.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_deletion_of_a_restored_tenant_has_its_own_bill() {
+    let relay = Relay::start(&[TOKEN]);
+    let mut returns = Customer::found(&relay, "returns").await;
+    let path = returns.path();
+    returns.work(&relay, 0).await;
+    let archive = relay.data.path().join("returns.tar");
+    let archive = archive.to_str().unwrap();
+    relay.command(&["export", "--workspace", "returns", archive]);
+
+    let delete = |customer: &Customer| {
+        customer.check(&ask(&relay, "DELETE", &path, "", 202));
+        until(|| http(&relay.private_address(), "GET", &path, "").0 == 404);
+        customer.check(&ask(&relay, "GET", &format!("{path}/last-bill"), "", 200));
+    };
+    delete(&returns);
+
+    // Each restore goes back to the archive's totals. The second one is followed by less work than the first.
+    for days in [1..3, 3..4] {
+        relay.command(&["import", "--add", "--from", archive]);
+        let mut restored = returns.clone();
+        for day in days {
+            restored.work(&relay, day).await;
+        }
+        delete(&restored);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
