@@ -54,12 +54,10 @@ impl Bill {
     /// Whether this is the bill of the deletion that is under way, and not that of an earlier one under the same name.
     /// `document` and `last_import` are those of the workspace that is being deleted.
     fn is_current(&self, document: &Value, last_import: LastImport) -> bool {
-        let was_restored = match self.last_import {
-            Some(billed) => last_import > billed,
-            // An erased workspace can only be here because it was restored.
-            None => !self.document["erased"].is_null(),
-        };
-        self.document["id"] == document["id"] && !was_restored
+        // An erased workspace can only be here because it was restored.
+        let was_erased = !self.document["erased"].is_null();
+        let was_imported = self.last_import.is_some_and(|billed| last_import > billed);
+        self.document["id"] == document["id"] && !was_erased && !was_imported
     }
 
     /// The document, with the workspace's name put back.
@@ -224,6 +222,8 @@ mod tests {
             (r#""document":{"id":"a"},"last_import":5"#, 0, true),
             // An unfinished import of an older archive is given up.
             (r#""document":{"id":"a"},"last_import":5"#, 4, true),
+            // The clock was set back before the restore.
+            (r#""document":{"id":"a","erased":1},"last_import":5"#, 4, false),
             // Release 0.13.0 has begun the removal.
             (r#""document":{"id":"a"}"#, 5, true),
             (r#""document":{"id":"a","erased":1}"#, 5, false),
